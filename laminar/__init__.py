@@ -27,7 +27,7 @@ Package layout; each layer imports only from the layers below it::
     laminar.bus           small control messages between nodes, at most once
     laminar.consensus     Raft: log replication and leader election
     laminar.shuffle       the data plane: sender and receiver, and three ways to move rows:
-                          exchange, partitioned and retained
+                          exchange, partitioned, and retained on a node or stored
     laminar.arrow         the Arrow codec, compression, and partition buffers that spill
     laminar.partition     hash contract, placement, partitioners
     laminar.cluster       discovery: the KV protocol, in memory and on etcd; gossip

@@ -41,6 +41,9 @@ tokyo receives words from all nodes
     "partitioned_join.py": r"""
 400,000 items matched an order
 """,
+    "stored_join.py": r"""
+400,000 items matched an order
+""",
     "shards.py": r"""
 (lima(/[12])? has \d+ rows
 ){3}all shards of lima are done

@@ -193,6 +193,10 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_retained_served_bytes_total", "served_bytes", "Bytes sent to readers."),
         ("laminar_retained_fetched_bytes_total", "fetched_bytes", "Bytes fetched from holders."),
         ("laminar_retained_failed_reads_total", "failed_reads", "Reads that lost an output."),
+        ("laminar_stored_write_requests_total", "store.write_requests", "Objects written."),
+        ("laminar_stored_read_requests_total", "store.read_requests", "Requests that read."),
+        ("laminar_stored_written_bytes_total", "store.written_bytes", "Bytes written to stores."),
+        ("laminar_stored_read_bytes_total", "store.read_bytes", "Bytes read from stores."),
     ),
     *_each(
         (),

@@ -37,6 +37,7 @@ from laminar.batch.summary import WorkerProgress
 from laminar.batch.worker.user_code import UserCode
 from laminar.hosting.pipes import encode_frame, read_frame
 from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.stored.client import StoreFolder
 from laminar.support.task_times import TaskTimes
 
 WORKER_MODULE: Final = "laminar.batch"
@@ -54,7 +55,7 @@ class Output:
     rows: int = 0
     size_bytes: int = 0
     handle: ShuffleOutput | None = None
-    """Where the rows are retained; None if the stage writes durable files instead."""
+    """Where the rows are retained or stored; None if the stage writes durable files instead."""
     digest: bytes = b""
     """Equal for two outputs of a task only if they have the same rows."""
     spilled_bytes: int = 0
@@ -99,6 +100,8 @@ class JobSettings:
     spill_dir: Path | None = None
     """The folder to use unless ``process`` names one. A worker without it uses a temporary one."""
     process: ProcessOptions = ProcessOptions()  # noqa: RUF009 - a value that never changes
+    store_folder: StoreFolder | None = None
+    """Where the outputs are stored; ``None`` if the workers hold them."""
     reports_partitions: bool = False
     """Whether the workers' progress has the rows of each partition."""
     samples_keys: bool = False

@@ -19,6 +19,7 @@ _log = logging.getLogger(__name__)
 PEERS_PER_S_MAX = 32
 
 
+@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class WorkerProgress:
     """Cumulative counters of one worker; they refer to the input unless named otherwise."""
@@ -39,6 +40,10 @@ class WorkerProgress:
     """Total seconds of backpressure per receiver, also packed."""
     bytes_unencoded: int = 0
     """What ``bytes_sent`` would be without the wire encoding."""
+    store_write_requests: int = 0
+    store_read_requests: int = 0
+    bytes_stored: int = 0
+    """These three refer to the ``shuffle_store``; see :class:`Summary`."""
 
 
 def report_interval_min_s(peers: int) -> float:
@@ -210,6 +215,7 @@ class Snapshot:
 OnProgress = Callable[[Snapshot], None]
 
 
+@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class Summary:
     """Statistics of a finished job."""
@@ -245,6 +251,12 @@ class Summary:
     None for a folder."""
     retries: int = 0
     """For ``laminar.sql`` and ``map_partitions``: the attempts beyond the first of each task."""
+    store_write_requests: int = 0
+    """The objects written to the ``shuffle_store``."""
+    store_read_requests: int = 0
+    """The requests that read from the ``shuffle_store``."""
+    bytes_stored: int = 0
+    """Bytes written to the ``shuffle_store``, after compression."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "notes", tuple(map(without_secrets, self.notes)))

@@ -40,6 +40,7 @@ from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
+from laminar.storage.store_paths import StorePath
 from laminar.support.forks import is_inherited, unless_forked
 from laminar.support.interrupts import passes_interrupts
 from laminar.support.loop_thread import Block, Call, LoopThread, result_of
@@ -212,6 +213,7 @@ class BlockingNode:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        store: StorePath | None = None,
     ) -> ShuffleOutput:
         """Keep a task's output, working in the calling thread; see :meth:`Node.write_shuffle`."""
         options = WriteOptions(
@@ -225,6 +227,7 @@ class BlockingNode:
             memory_limit,
             spill_dir,
             owner,
+            store,
         )
         return self._retained.write_blocking(name, rows, options)
 
@@ -234,13 +237,14 @@ class BlockingNode:
         partitions: Partitions | None = None,
         *,
         schema: pa.Schema | None = None,
+        store: StorePath | None = None,
         timeout_s: float | None = None,
     ) -> BlockingShuffleReader:
         """Read outputs as a ``pyarrow.RecordBatchReader``; see :meth:`Node.read_shuffle`.
 
         The reader raises :class:`TimeoutError` if it waits ``timeout_s`` for its next rows.
         """
-        return self._read(ReadOptions.of(outputs, partitions, schema), timeout_s)
+        return self._read(ReadOptions.of(outputs, partitions, schema, store), timeout_s)
 
     def _read(self, options: ReadOptions, timeout_s: float | None = None) -> BlockingShuffleReader:
         return BlockingShuffleReader(
@@ -254,9 +258,10 @@ class BlockingNode:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        store: StorePath | None = None,
         timeout_s: float | None = None,
     ) -> ShuffleOutput:
-        """Combine outputs into one on this node; see :meth:`Node.merge_outputs`."""
+        """Combine outputs into one; see :meth:`Node.merge_outputs`."""
         sources = as_handle_list(outputs)  # the user's iterator runs in the calling thread
         merge = partial(
             self._source.merge_outputs,
@@ -264,6 +269,7 @@ class BlockingNode:
             memory_limit=memory_limit,
             spill_dir=spill_dir,
             owner=owner,
+            store=store,
         )
         return self._new_output(merge, timeout_s, "the outputs to merge")
 
@@ -274,15 +280,17 @@ class BlockingNode:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        store: StorePath | None = None,
         timeout_s: float | None = None,
     ) -> ShuffleOutput:
-        """Fetch ``output``, and keep it on this node too; see :meth:`Node.copy_output`."""
+        """Copy ``output`` to this node or to a store; see :meth:`Node.copy_output`."""
         copy = partial(
             self._source.copy_output,
             output,
             memory_limit=memory_limit,
             spill_dir=spill_dir,
             owner=owner,
+            store=store,
         )
         return self._new_output(copy, timeout_s, "the output to copy")
 
@@ -291,6 +299,13 @@ class BlockingNode:
     ) -> ShuffleOutput:
         timed = partial(within, checked_timeout(timeout_s), awaited, write)
         return result_of(Call(self._thread, timed, undo=self._source.drop_output))
+
+    def drop_outputs(
+        self, outputs: ShuffleOutput | Iterable[ShuffleOutput], *, store: StorePath | None = None
+    ) -> None:
+        """Free ``outputs`` wherever they are; see :meth:`Node.drop_outputs`."""
+        handles = as_handle_list(outputs)  # the user's iterator runs in the calling thread
+        self._thread.call(partial(self._source.drop_outputs, handles, store=store))
 
     list_outputs = blocking(Node.list_outputs)
     drop_shuffle = blocking(Node.drop_shuffle)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
@@ -22,7 +23,7 @@ from laminar.support.loop_thread import LoopThread, Reply
 
 
 class BlockingShuffleReader(RepeatableReader):
-    """A ``pyarrow.RecordBatchReader``; created by :meth:`laminar.BlockingNode.read_shuffle`.
+    """A ``pyarrow.RecordBatchReader``; created by :func:`laminar.read_shuffle` or a blocking node.
 
     An engine may scan it several times. DuckDB and polars replace an error of their input by one
     of their own: use the reader in a ``with`` block, which then raises the
@@ -37,9 +38,18 @@ class BlockingShuffleReader(RepeatableReader):
     def __init__(
         self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float | None = None
     ) -> None:
-        self._scans = scans = _Scans(thread, read, checked_timeout(timeout_s))
-        super().__init__(scans.schema, scans.batches, lambda why: ClosedError(f"this reader {why}"))
+        self._attach(scans := _NodeScans(thread, read, checked_timeout(timeout_s)))
         scans.prefetch()  # last, so that the event loop does not compete with this thread
+
+    @classmethod
+    def _of(cls, scans: Scans) -> Self:
+        reader = cls.__new__(cls)
+        reader._attach(scans)
+        return reader
+
+    def _attach(self, scans: Scans) -> None:
+        self._scans = scans
+        super().__init__(scans.schema, scans.batches, lambda why: ClosedError(f"this reader {why}"))
 
     def __enter__(self) -> Self:
         self._scans.interrupts = []
@@ -70,33 +80,21 @@ def _reply_with_rows(reader: ShuffleReader, reply: Reply[list[Delivery] | None])
         reply.send(rows)
 
 
-class _Scans:
-    """The reads of one reader. The first starts at once, so that it prefetches."""
+class Scans(ABC):
+    """The passes over the rows of one reader, and the error that has ended one of them."""
 
-    def __init__(
-        self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float
-    ) -> None:
+    def __init__(self, schema: pa.Schema) -> None:
+        self.schema = schema
         self.failure: BaseException | None = None
         self.interrupts: list[BaseException] | None = None
         """Kept only during a ``with`` block, because their frames refer to the reader."""
-        self._thread, self._read, self._timeout_s = thread, read, timeout_s
-        self._unused = [read()]
-        self.schema = self._unused[0].schema
-        self._readers = WeakKeyDictionary(dict.fromkeys(self._unused))
         self._closed = False
 
     def batches(self) -> Iterator[pa.RecordBatch]:
-        if is_inherited(self._thread):  # its rows may have been read ahead
-            raise inherited_error("reader")
-        if self._closed:
-            raise ClosedError("this reader is closed: read inside its with block")
+        """Yield all rows, in a new pass."""
+        self._check_open()
         try:
-            reader = self._next_reader()
-            while not reader._is_complete:
-                reader._batches += reader._decode(self._fetch(reader))
-                while reader._batches:
-                    with suppress(IndexError):  # another thread has just closed the reader
-                        yield reader._pop_batch()
+            yield from self._scan()
         except BaseException as error:
             if is_interrupt(error):
                 if self.interrupts is not None:
@@ -104,6 +102,42 @@ class _Scans:
             elif isinstance(error, LaminarError | TimeoutError):
                 self.failure = self.failure or remembered(error)
             raise
+
+    @abstractmethod
+    def _scan(self) -> Iterator[pa.RecordBatch]: ...
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise ClosedError("this reader is closed: read inside its with block")
+
+    def close(self) -> None:
+        """Fail the passes in progress, and refuse new passes."""
+        self._closed = True
+
+
+class _NodeScans(Scans):
+    """The reads of a node's reader. The first starts at once, so that it prefetches."""
+
+    def __init__(
+        self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float
+    ) -> None:
+        self._thread, self._read, self._timeout_s = thread, read, timeout_s
+        self._unused = [read()]
+        self._readers = WeakKeyDictionary(dict.fromkeys(self._unused))
+        super().__init__(self._unused[0].schema)
+
+    def _check_open(self) -> None:
+        if is_inherited(self._thread):  # its rows may have been read ahead
+            raise inherited_error("reader")
+        super()._check_open()
+
+    def _scan(self) -> Iterator[pa.RecordBatch]:
+        reader = self._next_reader()
+        while not reader._is_complete:
+            reader._batches += reader._decode(self._fetch(reader))
+            while reader._batches:
+                with suppress(IndexError):  # another thread has just closed the reader
+                    yield reader._pop_batch()
 
     def prefetch(self) -> None:
         if not self._unused[0]._read.ready_rows:
@@ -132,7 +166,7 @@ class _Scans:
         return reader
 
     def close(self) -> None:
-        self._closed = True
+        super().close()
         if is_inherited(self._thread):
             return
         with suppress(ClosedError):  # the node is closed, and its reads with it

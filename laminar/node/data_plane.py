@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -22,16 +23,18 @@ from laminar.shuffle.partitioned.collector import Placing, Rows
 from laminar.shuffle.partitioned.routing import Key
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
-from laminar.shuffle.retained.handle import Partitions, ShuffleOutput
+from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
+from laminar.shuffle.stored.client import with_credentials
+from laminar.storage.store_paths import StorePath
 
 _T = TypeVar("_T")
 
 
-class DataPlane:
+class DataPlane(ABC):
     """The base of :class:`~laminar.Node` that moves rows; the node opens its parts."""
 
     def __init__(self, node: NodeId) -> None:
@@ -128,6 +131,7 @@ class DataPlane:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        store: StorePath | None = None,
     ) -> ShuffleOutput:
         """Partition one task's ``rows``, keep them on this node, and return their handle.
 
@@ -136,7 +140,8 @@ class DataPlane:
         none of these there is a single partition.
         Each call makes a new output; ``name`` groups them for :meth:`drop_shuffle`. With the id of
         a node as ``owner``, the output is freed when that node leaves or restarts, or has been dead
-        for ``ShuffleConfig.owner_grace_s``.
+        for ``ShuffleConfig.owner_grace_s``. With a shared folder or a bucket's URI as ``store``,
+        the rows are written there instead, and outlive this node.
 
         All outputs with the same ``memory_limit`` and ``spill_dir`` share that limit. Streams are
         read in a worker thread. A write that fails or is cancelled leaves nothing; it raises
@@ -153,6 +158,7 @@ class DataPlane:
             memory_limit,
             spill_dir,
             owner,
+            store,
         )
         return await self._require(self._retained).write(name, rows, options)
 
@@ -162,15 +168,18 @@ class DataPlane:
         partitions: Partitions | None = None,
         *,
         schema: pa.Schema | None = None,
+        store: StorePath | None = None,
     ) -> ShuffleReader:
-        """Read ``partitions``, by default all, of ``outputs`` on any nodes.
+        """Read ``partitions``, by default all, of ``outputs`` on any nodes and in any stores.
 
         Rows come in the order of the handles, then of ``partitions``, then of writing. ``schema``
-        is required only if there may be no outputs. Raises
+        is required only if there may be no outputs, and ``store`` only if its URI has credentials,
+        which handles do not contain. Raises
         :class:`~laminar.errors.PartitionerMismatchError` or :class:`~laminar.errors.SchemaError`
         if the outputs disagree. The reader raises :class:`~laminar.errors.OutputLostError`.
         """
-        return self._require(self._retained).read(ReadOptions.of(outputs, partitions, schema))
+        options = ReadOptions.of(outputs, partitions, schema, store)
+        return self._require(self._retained).read(options)
 
     async def copy_output(
         self,
@@ -179,13 +188,16 @@ class DataPlane:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        store: StorePath | None = None,
     ) -> ShuffleOutput:
-        """Fetch ``output``, keep it on this node too, and return the handle of the copy.
+        """Fetch ``output``, keep a copy on this node or in ``store``, and return its handle.
 
         The copy has the same name, the same rows in the same order, and by default the same owner.
         Raises as a read and a write do.
         """
-        options = WriteOptions(memory_limit=memory_limit, spill_dir=spill_dir, owner=owner)
+        options = WriteOptions(
+            memory_limit=memory_limit, spill_dir=spill_dir, owner=owner, store=store
+        )
         return await self._require(self._retained).copy(output, options)
 
     async def merge_outputs(
@@ -195,28 +207,53 @@ class DataPlane:
         memory_limit: int | str | BufferPool = "1GiB",
         spill_dir: SpillFolders = None,
         owner: str | None = None,
+        store: StorePath | None = None,
     ) -> ShuffleOutput:
-        """Combine ``outputs`` into one on this node, in which each partition is contiguous.
+        """Combine ``outputs`` into one with contiguous partitions, on this node or in ``store``.
 
         A partition has its rows in the order of ``outputs``. The result has the name of the first
         output, and by default the owner of all. Outputs of other nodes are fetched first. All stay
         until they are dropped, but cannot be read together with the result; if that is lost, write
         its :attr:`~laminar.ShuffleOutput.sources` again. Raises as a read and a write do.
         """
-        options = WriteOptions(memory_limit=memory_limit, spill_dir=spill_dir, owner=owner)
+        options = WriteOptions(
+            memory_limit=memory_limit, spill_dir=spill_dir, owner=owner, store=store
+        )
         return await self._require(self._retained).merge(outputs, options)
 
     async def list_outputs(self, name: str | None = None) -> list[ShuffleOutput]:
         """The handles of this node's complete outputs, or of those with ``name``, oldest first."""
         return await self._require(self._retained).outputs(name)
 
-    async def drop_shuffle(self, name: str) -> None:
-        """Free this node's outputs of that ``name``, and fail those being written. Idempotent."""
-        await self._require(self._retained).drop_shuffle(name)
+    async def drop_shuffle(
+        self, name: str, *, everywhere: bool = False, store: StorePath | None = None
+    ) -> None:
+        """Free this node's outputs of that ``name``, and fail those being written. Idempotent.
+
+        With ``everywhere``, all current members free theirs too, as in :meth:`drop_outputs`. With
+        ``store``, the shuffle's objects there are deleted too, also those of killed writers.
+        """
+        nodes = self._current_members() if everywhere else ()
+        await self._require(self._retained).drop_shuffle(name, nodes, store)
 
     async def drop_output(self, output: ShuffleOutput) -> None:
-        """Free one of this node's outputs. Idempotent."""
+        """Free one of this node's outputs, or a stored output. Idempotent."""
         await self._require(self._retained).drop_output(output)
+
+    async def drop_outputs(
+        self, outputs: ShuffleOutput | Iterable[ShuffleOutput], *, store: StorePath | None = None
+    ) -> None:
+        """Free ``outputs`` on their holders and in their stores, and wait for that. Idempotent.
+
+        A holder that has left or died is skipped. If another holder cannot be reached, this raises
+        :class:`~laminar.errors.RemoteError` after the others have freed their outputs. ``store`` is
+        as in :meth:`read_shuffle`.
+        """
+        handles = with_credentials(as_handle_list(outputs), store)
+        await self._require(self._retained).drop_outputs(handles)
+
+    @abstractmethod
+    def _current_members(self) -> list[NodeId]: ...
 
     def _require(self, part: _T | None) -> _T:
         if part is None:

@@ -395,6 +395,9 @@ class Node(DataPlane):
 
     # -- tasks ------------------------------------------------------------------------------------
 
+    def _current_members(self) -> list[NodeId]:
+        return [member.node for member in self.members().values() if not member.state.gone]
+
     async def _follow_stop(self) -> None:
         """Cancel the block when this node is evicted from the cluster."""
         self._stop(await self._require(self._membership).wait_stopped())

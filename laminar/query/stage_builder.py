@@ -110,7 +110,7 @@ class StageBuilder:
             is_durable=stage.output in (None, "sample"),
             is_exclusive=calls_functions and not self.query.calls.idempotent,
             # Behind a slow function, a queued task would wait while other workers are idle.
-            prefetches=not calls_functions and any(task.downloads for task in tasks),
+            prefetches=not calls_functions and any(map(self._reads_remote_rows, tasks)),
             bundle_starts=_plan_starts(tasks),
             replaces_inputs=stage.output == "range" and isinstance(stage.plan, ops.Read),
         )
@@ -129,6 +129,11 @@ class StageBuilder:
             function=", ".join(functions),
             skipped=round_plan.describe_skipped(stage),
         )
+
+    def _reads_remote_rows(self, task: Task) -> bool:
+        has_store = self.query.spec.process.shuffle_store is not None
+        fetches = any(isinstance(feed, Fetch) for feed in task.feeds)
+        return bool(task.downloads) or (has_store and fetches)
 
     def _narrow_batch_rows(self, stage: Stage, calls_functions: bool) -> int:
         if stage.plan is None or calls_functions:

@@ -132,6 +132,7 @@ def run_shuffle(
     check_all_taken("run_shuffle", options)
     if placing.resources:
         raise ConfigError("resources are for jobs that call a function: a shuffle needs none")
+    placing.refuse_shuffle_store()
     on, scheduler = placing.on, placing.scheduler
     if on is not None and isinstance(data, ArrowStream) and not engine_of(data):
         raise ConfigError("a cluster requires input files on shared storage, but this is a stream")

@@ -7,11 +7,13 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from math import inf
 from threading import Lock
 from typing import Final, TypeVar
 
 import anyio
+import anyio.from_thread
 from anyio.lowlevel import RunVar, checkpoint
 
 Result = TypeVar("Result")
@@ -25,12 +27,23 @@ ADVANCE_S: Final = 0.05
 _limiter: RunVar[anyio.CapacityLimiter] = RunVar("laminar_compression_limiter")
 
 
-async def in_thread(work: Callable[[], Result], limiter: anyio.CapacityLimiter | None) -> Result:
-    """Run ``work``, which may block, in a worker thread; in a simulation, on the event loop."""
+async def in_thread(
+    work: Callable[[], Result], limiter: anyio.CapacityLimiter | None, *, abandons: bool = False
+) -> Result:
+    """Run ``work``, which may block, in a worker thread; in a simulation, on the event loop.
+
+    With ``abandons``, a cancelled caller does not wait for the thread.
+    """
     if _time_is_virtual():
         await checkpoint()
         return work()
-    return await anyio.to_thread.run_sync(work, limiter=limiter)
+    return await anyio.to_thread.run_sync(work, limiter=limiter, abandon_on_cancel=abandons)
+
+
+def check_cancelled() -> None:
+    """In the work of :func:`in_thread`: raise if the caller was cancelled. Else do nothing."""
+    with suppress(anyio.NoEventLoopError):
+        anyio.from_thread.check_cancelled()
 
 
 async def clean_up(work: Callable[[], object], limiter: anyio.CapacityLimiter) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from laminar.model import CheckpointId, NodeId
+from laminar.support.pickles import defaults_when_unpickled
 from laminar.support.reloading import ReloadStatistics
 
 
@@ -134,6 +135,27 @@ class ReceiverStatistics:
 
 
 @dataclass(frozen=True, slots=True)
+class StoreStatistics:
+    """The successful requests for stored shuffle output. Listings and deletions are not counted."""
+
+    write_requests: int = 0
+    read_requests: int = 0
+    written_bytes: int = 0
+    """Bytes written, after compression."""
+    read_bytes: int = 0
+    """Bytes read, before decompression."""
+
+    def __add__(self, other: StoreStatistics) -> StoreStatistics:
+        return StoreStatistics(
+            self.write_requests + other.write_requests,
+            self.read_requests + other.read_requests,
+            self.written_bytes + other.written_bytes,
+            self.read_bytes + other.read_bytes,
+        )
+
+
+@defaults_when_unpickled
+@dataclass(frozen=True, slots=True)
 class RetainedStatistics:
     """A snapshot of a node's retained output, and of its fetches."""
 
@@ -149,3 +171,5 @@ class RetainedStatistics:
     """Bytes fetched from other nodes, before compression."""
     failed_reads: int = 0
     """Reads that raised ``OutputLostError``."""
+    store: StoreStatistics = StoreStatistics()
+    """The node's requests for stored output."""

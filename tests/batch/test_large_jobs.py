@@ -149,7 +149,7 @@ def test_a_command_fails_if_no_spill_folder_is_usable(command, numbers, tmp_path
     assert not (tmp_path / "out").exists()
 
 
-@pytest.mark.parametrize("spill_dir", [[], "", "s3://bucket/scratch", 3, [None]])
+@pytest.mark.parametrize("spill_dir", [[], "", 3, [None]])
 def test_a_spill_dir_that_is_no_local_folder_is_refused(spill_dir):
     with pytest.raises(laminar.ConfigError, match="--spill-dir"):
         laminar.sql("select 1", {}, spill_dir=spill_dir)

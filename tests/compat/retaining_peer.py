@@ -22,6 +22,14 @@ def copy(node, output):
     return node.copy_output(output)
 
 
+def drop_outputs(node, outputs):
+    node.drop_outputs(outputs)
+
+
+def drop_everywhere(node):
+    node.drop_shuffle("rows", everywhere=True)
+
+
 def serve(seed):
     gossip = laminar.GossipConfig(interval_s=0.05, suspicion_intervals_max=500, leave_timeout_s=0.2)
     with laminar.connect(laminar.NodeConfig("old", seeds=(seed,), gossip=gossip)) as node:

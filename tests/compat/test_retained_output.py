@@ -7,7 +7,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar import OutputLostError
+from laminar import OutputLostError, RemoteError
 from tests.compat import archives, retaining_peer
 from tests.compat.programs import EVENTS, ROWS
 from tests.compat.releases import MERGING_RELEASES, RETAINING_RELEASES, release
@@ -105,3 +105,12 @@ def test_nodes_read_and_copy_the_output_of_another_release(
     check(nodes[reader]("read", output, None), range(PARTITIONS))
     check(nodes[reader]("read", [output.select([2, 5]), readers_output], [5, 2]), [5, 2, 5, 2])
     check(nodes[writer]("read", nodes[reader]("copy", output), [7]), [7])
+
+
+@pytest.mark.slow
+def test_a_remote_drop_names_a_holder_whose_release_ignores_it(nodes):
+    output = nodes["old"]("write", pa.table({"id": [1]}), {})
+    for call in [("drop_outputs", output), ("drop_everywhere",)]:
+        with pytest.raises(RemoteError, match="old runs a release before"):
+            nodes["new"](*call)
+    assert len(nodes["new"]("read", output, None)) == 1

@@ -17,6 +17,7 @@ from laminar.batch.output.results import read_result
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.request.inputs import make_named_inputs
 from laminar.batch.request.spec import JobSpec
+from laminar.batch.request.worker_options import ProcessOptions
 from laminar.batch.scheduling import task_sizes
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import InputOptions
@@ -62,6 +63,7 @@ def run(
     partitions=None,
     threads=1,
     reading=None,
+    shuffle_store=None,
     **options,
 ):
     sources = {name: (str(path),) for name, path in inputs.items()}
@@ -71,6 +73,7 @@ def run(
             partitions or 2 * workers + 1,
             WorkerSize(workers, threads, 1 << 30),
             out=stack.enter_context(temporary_folder()),
+            process=ProcessOptions(shuffle_store=shuffle_store),
         )
         session, cache = Session.of(params, time_zone), InputCache()
         job = SqlJob.of(text, spec, writes_files=False, functions=tuple(udfs), session=session)

@@ -15,7 +15,7 @@ import os
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
 from pathlib import Path
 from threading import RLock
@@ -50,6 +50,7 @@ from laminar.arrow.pruning import DistinctDictionaries
 from laminar.arrow.readers import reader_of
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
+from laminar.storage.store_paths import warn_if_uri
 from laminar.support.forks import is_free, refuse_after_fork
 
 Folder: TypeAlias = str | os.PathLike[str]
@@ -80,11 +81,12 @@ def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
         spill_dir = tempfile.gettempdir()
     folders = [spill_dir] if isinstance(spill_dir, str | os.PathLike) else spill_dir
     try:
-        return tuple(map(Path, folders))
+        local_folders = tuple(Path(folder) for folder in folders if not warn_if_uri(folder))
     except TypeError:
         raise ConfigError(
             f"spill_dir must be a folder or a list of folders, got {spill_dir!r}"
         ) from None
+    return folders_of(None) if folders and not local_folders else local_folders
 
 
 def check_no_spill_dir(spill_dir: SpillFolders) -> None:
@@ -108,13 +110,18 @@ class BufferPool:
         self.memory_limit_bytes = memory_limit_bytes
         self.spilled_bytes = 0
         """Bytes that its buffers have written to spill files, including those that are closed."""
-        folders = folders_of(spill_dir)
-        self._area = SpillArea(folders)
-        self.spill_dir = folders[0]
-        """The first spill folder."""
+        self._open_area(spill_dir)
         self._lock = RLock()
         """Serialises the use of the disks. It is acquired before the lock of a buffer."""
         self._usage: Usage[PartitionBuffer] = Usage()
+
+    def _open_area(self, spill_dir: SpillFolders) -> None:
+        folders = folders_of(spill_dir)
+        if not folders:
+            raise ConfigError("spill_dir is an empty list: name a folder, or omit it")
+        self._area = SpillArea(folders)
+        self.spill_dir = folders[0]
+        """The first spill folder."""
 
     def __enter__(self) -> Self:
         return self
@@ -146,6 +153,16 @@ class BufferPool:
         """Close all buffers."""
         for buffer in self._usage.buffers():
             buffer.close()
+
+
+class MemoryPool(BufferPool):
+    """A pool without a disk. Its writers keep the limit, by exporting their rows."""
+
+    def _open_area(self, spill_dir: SpillFolders) -> None:
+        self._area = SpillArea(())
+
+    def shrink(self, memory_bytes: int) -> None:
+        """Do nothing."""
 
 
 class PartitionBuffer:
@@ -360,17 +377,29 @@ class PartitionBuffer:
     def _seal(self, bytes_min: int = 1) -> None:
         """For retained output: encode the segments in memory, if they have ``bytes_min``."""
         with self._lock:
-            self._check_open()
-            if not self._segments:
-                return
-            # Every run has a header, so the first dictionaries are no reason to end this one.
-            dictionaries = self._concatenator.dictionary_buffers(self._segments[0].batch)
-            if self._segment_bytes - sum(dictionaries.values()) < bytes_min:
+            if not self._has_run(bytes_min):
                 return
             self._runs.append(Run(*self._encoded()))
             self._drop_segments()
             self._add_memory(self._runs[-1].memory_bytes)
         self._make_room()
+
+    def _export(
+        self, write: Callable[[PartitionIndex, Iterator[Block]], None], bytes_min: int = 1
+    ) -> None:
+        """For stored output: pass the segments to ``write`` as a run, unless older rows remain."""
+        with self._lock:
+            if self._has_run(bytes_min) and not self._runs:
+                write(*self._encoded())
+                self._drop_segments()
+
+    def _has_run(self, bytes_min: int) -> bool:
+        self._check_open()
+        if not self._segments:
+            return False
+        # Every run has a header, so the first dictionaries are no reason to end this one.
+        dictionaries = self._concatenator.dictionary_buffers(self._segments[0].batch)
+        return self._segment_bytes - sum(dictionaries.values()) >= bytes_min
 
     def _encoded(self) -> tuple[PartitionIndex, Iterator[Block]]:
         if self._is_retained:

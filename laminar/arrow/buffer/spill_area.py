@@ -20,7 +20,7 @@ from laminar.arrow.buffer.blocks import Block, Run
 from laminar.arrow.buffer.disk_compression import DiskCompression
 from laminar.arrow.buffer.segments import PartitionIndex
 from laminar.arrow.buffer.spill import SpillFile
-from laminar.errors import ConfigError, SpillError
+from laminar.errors import SpillError
 from laminar.support.forks import is_inherited
 from laminar.support.interrupts import raise_if_interrupt
 
@@ -58,8 +58,6 @@ class SpillArea:
     """Spreads runs over ``folders``. Raises ``SpillError`` if no folder can hold a file."""
 
     def __init__(self, folders: Sequence[Path]) -> None:
-        if not folders:
-            raise ConfigError("spill_dir is an empty list: name a folder, or omit it")
         self.compression = DiskCompression()
         self._folders = list(dict.fromkeys(folders))
         self._failed_at: dict[Path, float] = {}

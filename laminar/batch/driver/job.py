@@ -15,7 +15,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -101,7 +101,10 @@ class Job:
         parts = with_merges(stage, cluster)
         for part in parts:
             self.stages[part.number] = part
-            self._scheduler.add_stage(part.number, part.spec)
+            spec = part.spec
+            if self.request.settings.store_folder is not None:
+                spec = replace(spec, is_durable=True)
+            self._scheduler.add_stage(part.number, spec)
         merge_count = 0
         if len(parts) > 1:
             write_stage, merge_stage = parts
@@ -345,6 +348,9 @@ class Job:
             notes=(*notes, *self.progress.notes),
             stages=stages,
             retries=self.progress.retries,
+            store_write_requests=sum(report.store_write_requests for report in reports),
+            store_read_requests=sum(report.store_read_requests for report in reports),
+            bytes_stored=sum(report.bytes_stored for report in reports),
         )
 
 

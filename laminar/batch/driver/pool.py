@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import count
 from typing import Final
@@ -18,6 +18,7 @@ import anyio
 from laminar.batch.driver.dispatcher import Dispatcher
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.members import Members
+from laminar.batch.driver.shuffle_store import job_folder
 from laminar.batch.protocol import WORKER_MODULE, decode_report
 from laminar.batch.request.hosts import TIMEOUTS
 from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
@@ -96,7 +97,8 @@ class Pool:
     @asynccontextmanager
     async def job(self, request: JobRequest) -> AsyncIterator[Job]:
         """Wait for earlier jobs, and yield a new one. If the block fails, its tasks are stopped."""
-        async with self._job_lock:
+        place = request.settings.store_folder
+        async with self._job_lock, AsyncExitStack() as stack:
             await self.start()
             dispatcher = self._dispatcher
             members = self._members
@@ -113,6 +115,7 @@ class Pool:
                 if self._last_warning.startswith("waiting: "):  # since before this job
                     job.warn(self._last_warning)
                 job.show()
+                await stack.enter_async_context(job_folder(place, job.warn))
                 yield job
             except BaseException:
                 self._end_job()
@@ -121,7 +124,9 @@ class Pool:
                     await self._stop_attempts()
                 raise
             self._end_job()
-            if request.wants_totals:
+            if place is not None:  # a second attempt may still be uploading
+                await self._stop_attempts()
+            if request.wants_totals or place is not None:
                 with anyio.move_on_after(LAST_REPORTS_MAX_S):
                     await self._wait_until(partial(self._has_last_reports, job))
 

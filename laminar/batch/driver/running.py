@@ -15,6 +15,7 @@ import anyio.to_thread
 from laminar.batch.driver.call_policy import excessive_bytes
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.pool import Pool
+from laminar.batch.driver.shuffle_store import new_job_folder
 from laminar.batch.output.publisher import Destination, TaskOutput, task_output
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.output.resume_checks import starting_over
@@ -99,6 +100,7 @@ async def run_program(
         settings = replace(
             program.settings(destination),
             process=program.spec.process,
+            store_folder=new_job_folder(program.spec.process.shuffle_store),
             samples_keys=is_watched,
             call_timeout_s=program.calls.task_timeout_s,
             excessive_bytes=excessive_bytes(program.spec.memory_limit_bytes),

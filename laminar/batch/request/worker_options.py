@@ -17,12 +17,15 @@ from laminar.batch.request.sizing import Sizing
 from laminar.errors import ConfigError
 from laminar.hosting.clusters.resources import checked_resources
 from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
+from laminar.storage.store_paths import checked_store, warn_if_uri
 
 T = TypeVar("T")
 
 if TYPE_CHECKING:
     Folders = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
+    StorePath = str | os.PathLike[str]
 else:
+    StorePath = str
     Folders = tuple[str, ...]  # the normalized form, which msgspec can decode
 
 CAPACITY_TIMEOUT_S: Final = 600.0
@@ -57,8 +60,17 @@ class ProcessOptions:
         "--spill-dir FOLDER",
         action="append",
     )
+    shuffle_store: StorePath | None = _option(
+        None,
+        "a shared folder or a bucket's URI for the shuffled rows of a query or a map, so that a "
+        "lost worker costs only its running tasks (default: the rows stay on the workers)",
+        "--shuffle-store URI",
+    )
 
     def __post_init__(self) -> None:
+        if self.shuffle_store is not None:
+            store = checked_store(self.shuffle_store, "shuffle_store")
+            object.__setattr__(self, "shuffle_store", store)
         if self.spill_dir is not None:  # the working directory may change before a job runs
             object.__setattr__(self, "spill_dir", _absolute_folders(self.spill_dir))
 
@@ -66,6 +78,14 @@ class ProcessOptions:
     def spill_dirs(self) -> tuple[str, ...]:
         """The folders of ``spill_dir``, as absolute paths without duplicates."""
         return cast("tuple[str, ...]", self.spill_dir or ())
+
+    def refuse_shuffle_store(self) -> None:
+        """Raise ``ConfigError`` if a file shuffle, which would ignore it, was given a store."""
+        if self.shuffle_store is not None:
+            raise ConfigError(
+                "a file shuffle sends its rows straight to the output files: omit shuffle_store "
+                "(--shuffle-store), which is for queries and maps"
+            )
 
     def sizing(self, open_files: int = 1) -> Sizing:
         """The sizing of a query, or of a shuffle that writes ``open_files`` at the same time."""
@@ -178,6 +198,7 @@ class WorkerKeywords(TypedDict, total=False):
     threads: int | None
     memory_limit_bytes: int | None
     spill_dir: Folders | None
+    shuffle_store: StorePath | None
     on: str | None
     scheduler: str | None
     advertise: str | None
@@ -192,7 +213,7 @@ class WorkerKeywords(TypedDict, total=False):
 WorkerKeywords.__doc__ = _describe_options()
 
 
-def _absolute_folders(given: object) -> tuple[str, ...]:
+def _absolute_folders(given: object) -> tuple[str, ...] | None:
     is_one_folder = isinstance(given, str) or not isinstance(given, Sequence)
     values = [given] if is_one_folder else cast("Sequence[object]", given)
     if not values:
@@ -200,7 +221,9 @@ def _absolute_folders(given: object) -> tuple[str, ...]:
     folders = []
     for value in values:
         folder = os.fspath(value) if isinstance(value, os.PathLike) else value
-        if not isinstance(folder, str) or not folder or "://" in folder or "\0" in folder:
+        if warn_if_uri(folder):
+            continue
+        if not isinstance(folder, str) or not folder or "\0" in folder:
             raise ConfigError(f"--spill-dir must be a local folder on the workers, got {value!r}")
         folders.append(os.path.abspath(os.path.expanduser(folder)))
-    return tuple(dict.fromkeys(folders))
+    return tuple(dict.fromkeys(folders)) or None

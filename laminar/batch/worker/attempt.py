@@ -11,9 +11,11 @@ State has three lifetimes:
 
 from __future__ import annotations
 
+import os
+import platform
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Lock, get_ident
@@ -41,16 +43,25 @@ from laminar.batch.protocol import (
 )
 from laminar.batch.report.stage_record import KeySample
 from laminar.batch.scheduling.stages import Input
+from laminar.batch.scheduling.workers import FLUSHES_MAX
 from laminar.batch.worker.calls import Call, FinishedCalls, format_user_stack, is_raised_by_user
 from laminar.batch.worker.heavy_hitters import HeavyHitters
-from laminar.errors import ClosedError, OutputLostError
+from laminar.errors import ClosedError, ConfigError, OutputLostError
 from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
 from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
+from laminar.shuffle.retained.output import Output as PartitionedOutput
 from laminar.shuffle.retained.read_plan import ALL_ROWS
+from laminar.shuffle.retained.row_writer import RowWriter
+from laminar.shuffle.retained.writing import writing_blocking
+from laminar.shuffle.stored.client import StoreFolder
+from laminar.shuffle.stored.output import StoredOutput
+from laminar.shuffle.stored.upload import Upload
+from laminar.storage.cloud.names import is_remote
 from laminar.support.task_clock import TaskClock, in_phase, timed
 
 if TYPE_CHECKING:  # the driver imports this module, and has no node
     from laminar.blocking.node import BlockingNode
+    from laminar.blocking.retained import BlockingShuffleReader
 
 T = TypeVar("T")
 
@@ -162,6 +173,8 @@ class Attempt:
 
         self.written_output: ShuffleOutput | None = None
         """The task's retained output, which the executor drops if the attempt then fails."""
+        self.upload: Upload | None = None
+        """The upload of a stored output, which the executor waits for after the task's work."""
         self.key_sample: KeySample | None = None
 
         self.call_count = 0
@@ -194,11 +207,22 @@ class Attempt:
         share = self._shares[portion]
         return 0 if share is None else share.rows_before
 
+    def start_read(self, key: Hashable, outputs: Sequence[ShuffleOutput], rows: range) -> None:
+        """Start to fetch all partitions of ``outputs``, for a later :meth:`read` with ``key``."""
+        if outputs:
+            self.download(key, lambda: closing(self._reader(outputs, None, rows)))
+
+    def _reader(
+        self, outputs: Sequence[ShuffleOutput], partitions: Partitions | None, rows: range
+    ) -> BlockingShuffleReader:
+        return self.worker.node._read(ReadOptions.of(outputs, partitions)._replace(rows=rows))
+
     def read(
         self,
         outputs: Sequence[ShuffleOutput],
         partitions: Partitions | None = None,
         rows: range = ALL_ROWS,
+        key: Hashable = None,
     ) -> Iterator[pa.RecordBatch]:
         """Fetch ``partitions`` of ``outputs``, by default all, in batches that are not empty.
 
@@ -206,8 +230,7 @@ class Attempt:
         """
         if not outputs:
             return
-        options = ReadOptions.of(outputs, partitions)._replace(rows=rows)
-        with self.worker.node._read(options) as reader:
+        with self._downloads.pop(key, None) or self._reader(outputs, partitions, rows) as reader:
             self._open_reads[reader] = outputs
             try:
                 self.fail_reads_from_lost_peers()  # a peer may have left before this read
@@ -221,7 +244,8 @@ class Attempt:
     def fail_reads_from_lost_peers(self) -> None:
         """Fail the reads from nodes that are gone, which would otherwise wait for a timeout."""
         for reader, outputs in self._open_reads.copy().items():
-            lost = [output for output in outputs if output.node not in self.worker.peers]
+            held = (output for output in outputs if output.node)
+            lost = [output for output in held if output.node not in self.worker.peers]
             if lost:
                 self._record_loss(OutputLostError(f"{lost[0].node} is gone", outputs=lost))
                 reader.close()
@@ -235,7 +259,7 @@ class Attempt:
     def write(
         self, batches: Iterable[pa.RecordBatch], hints: WriteHints, **placement: Any
     ) -> ShuffleOutput:
-        """Partition ``batches``, and keep them on this worker as the task's output.
+        """Partition ``batches``, and keep them on this worker or in the store as the task's output.
 
         ``placement`` has options of ``write_shuffle``, such as ``by`` and ``partitions``.
         """
@@ -252,12 +276,34 @@ class Attempt:
             placement = ranged_rows.placement
             hints = hints._replace(neighbours=1)
         name = f"stage {abs(self.task.stage)}"
-        options = WriteOptions(memory_limit=self.job.buffers(), hints=hints, **placement)
-        with in_phase("writing"):
-            self.written_output = self.worker.node._retained.write_blocking(
-                name, self.cancellable(batches), options
-            )
+        options = WriteOptions(hints=hints, **placement)
+        with self._writing(name, options, is_sorted=False) as output:
+            writer = RowWriter(output, options.routing(), options.schema, hints)
+            writer.write_all(self.cancellable(batches), options.partition)
+            self.written_output = writer.finish()
         return self.written_output
+
+    @contextmanager
+    def _writing(
+        self, name: str, options: WriteOptions, *, is_sorted: bool
+    ) -> Iterator[PartitionedOutput]:
+        outputs, settings = self.worker.node._retained.store, self.job.settings
+        place = settings.store_folder
+        if place is None:
+            options = options._replace(memory_limit=self.job.buffers())
+        else:
+            _check_shared(place)
+            pool = outputs.memory_pool(settings.buffer_bytes)
+            options = options._replace(memory_limit=pool, store=place)
+        with (
+            in_phase("writing"),
+            writing_blocking(outputs, name, options, is_sorted=is_sorted) as output,
+        ):
+            if isinstance(output, StoredOutput):
+                output.deferred_bytes_max = settings.buffer_bytes // (2 * FLUSHES_MAX)
+            yield output
+        if isinstance(output, StoredOutput):
+            self.upload = output.upload
 
     def _sample_keys(
         self, batches: Iterable[pa.RecordBatch], by: Sequence[int | str], schema: pa.Schema
@@ -279,12 +325,8 @@ class Attempt:
         The ``steps`` must have ascending partitions, within the ``selected`` range.
         """
         name = f"stage {self.task.stage}"
-        options = WriteOptions(memory_limit=self.job.buffers())
         layout = Layout(name, partitions, schema.serialize().to_pybytes(), (), ())
-        with (
-            in_phase("writing"),
-            self.worker.node._retained.writing_blocking(name, options) as writer,
-        ):
+        with self._writing(name, WriteOptions(), is_sorted=True) as writer:
             for step in self.cancellable(steps):
                 writer.add_run(schema, step)
             partition_numbers = narrowed(np.arange(selected.start, selected.stop))
@@ -377,3 +419,12 @@ class Attempt:
             self.check()
             yield batch
             del batch  # free it before the next one is computed
+
+
+def _check_shared(place: StoreFolder) -> None:
+    """The driver has created a local ``place``, so a worker that finds it shares that disk."""
+    if not is_remote(place.store) and not os.access(Path(*place), os.W_OK):
+        raise ConfigError(
+            f"the worker on {platform.node()} cannot write to {place.store}: shuffle_store must be "
+            "a folder that all workers share, or a bucket"
+        )

@@ -4,8 +4,8 @@ An attempt has up to three steps, each on another thread:
 
 1. The thread that receives ``RunTask`` starts the task's downloads.
 2. A task thread runs the stage's ``Work``.
-3. If the work returns a ``Flush``, a flush thread waits until its files are durable, while the
-   task thread runs the next task.
+3. If the work returns a ``Flush`` or writes to a store, a flush thread waits until its files are
+   durable, while the task thread runs the next task.
 
 Every attempt ends with one message to the driver, ``Finished`` or ``Failed``.
 """
@@ -38,11 +38,14 @@ from laminar.batch.worker.attempt import Attempt, Flush, JobState, Resources
 from laminar.batch.worker.environment import usable_spill_dirs
 from laminar.batch.worker.partition_rows import PartitionRows
 from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
-from laminar.errors import LaminarError, OutputError, SpillError
+from laminar.errors import LaminarError, OutputError, SpillError, StoreError
 from laminar.io.memory_budget import OUT_OF_MEMORY
 from laminar.io.read.sources import reason
 from laminar.node.node import Node
-from laminar.storage.cloud.retries import no_retries_once
+from laminar.shuffle.statistics import StoreStatistics
+from laminar.shuffle.stored.client import with_credentials
+from laminar.shuffle.stored.upload import Upload
+from laminar.storage.cloud.retries import mark_reached, no_retries_once
 from laminar.support.error_groups import root_cause
 from laminar.support.task_clock import in_phase
 
@@ -57,10 +60,11 @@ _Step: TypeAlias = Callable[[], Output | Flush]
 
 
 class _Traffic(NamedTuple):
-    """The bytes that a worker has sent to its peers."""
+    """What a worker has sent to its peers, and to stores."""
 
     bytes_sent: int
     bytes_unencoded: int
+    store: StoreStatistics
 
 
 class _Job:
@@ -168,6 +172,9 @@ class Executor:
         """The unfinished attempts by number. Other threads remove entries, so loops use a copy."""
         self._report_lock = Lock()
         worker.peers.add(worker.node.id)
+        config = worker.node._source.config.shuffle
+        if config.tls is not None:  # the job encrypts its rows
+            self._output_store.client.secret = config.keys[0]
 
     def handle(self, command: protocol.ToWorker) -> None:
         """Execute a command of the driver. A task or a copy continues in the background."""
@@ -218,8 +225,10 @@ class Executor:
                 job.state.stages[stage] = command
             case protocol.DefinePlan(stage, number, plan):
                 job.state.plans[stage, number] = plan
-            case protocol.Inputs(source, is_whole):
-                job.state.inputs[source, is_whole] = command
+            case protocol.Inputs(source, is_whole, outputs):
+                store = job.state.settings.process.shuffle_store
+                handles = tuple(with_credentials(outputs, store))
+                job.state.inputs[source, is_whole] = replace(command, outputs=handles)
             case protocol.RunTask():
                 self._start_attempt(job, command)
             case protocol.CopyOutput():
@@ -247,6 +256,8 @@ class Executor:
             os.chdir(command.folder)
         if command.settings.code is not None:
             command.settings.code.install()
+        if place := command.settings.store_folder:
+            mark_reached(place.store)  # by the driver
         self._job = _Job(command, self._worker, self._traffic())
         self.is_busy.set()
 
@@ -285,7 +296,12 @@ class Executor:
         try:
             with attempt.clock.running("writing"), no_retries_once(lambda: attempt.is_cancelled):
                 result = step()
-            attempt.check()  # the task's code may have ignored the error of a read
+            upload, attempt.upload = attempt.upload, None
+            if upload is not None and isinstance(result, Output):
+                # Even a cancelled attempt waits, so that no object appears after the job's end.
+                result = partial(_after_upload, upload, result)
+            else:
+                attempt.check()  # the task's code may have ignored the error of a read
             if not isinstance(result, Output):
                 self._worker.send(Flushing(attempt.number))
                 flush = partial(self._run_step, job, attempt, result)
@@ -298,7 +314,8 @@ class Executor:
             )
         except Exception as error:  # noqa: BLE001 - reported to the driver
             message = _failure_message(attempt, root_cause(error))
-            if attempt.written_output is not None:
+            # The driver deletes a stored output with all others of the job.
+            if attempt.written_output is not None and attempt.written_output.store is None:
                 self._node.drop_output(attempt.written_output)
             if not attempt.is_cancelled:
                 attempt.report_results()  # a retry need not repeat the finished calls
@@ -319,6 +336,7 @@ class Executor:
             return _Traffic(
                 bytes_sent=sum(link.bytes_sent for link in links),
                 bytes_unencoded=sum(link.bytes_unencoded for link in links),
+                store=self._output_store.client.statistics,
             )
 
         return self._node.call(sum_links)
@@ -343,10 +361,18 @@ class Executor:
                 rows_written=totals["rows_written"],
                 bytes_sent=max(0, traffic.bytes_sent - at_start.bytes_sent),
                 bytes_unencoded=max(0, traffic.bytes_unencoded - at_start.bytes_unencoded),
+                store_write_requests=traffic.store.write_requests - at_start.store.write_requests,
+                store_read_requests=traffic.store.read_requests - at_start.store.read_requests,
+                bytes_stored=traffic.store.written_bytes - at_start.store.written_bytes,
                 rss_bytes=rss_bytes(),
                 peak_rss_bytes=peak_rss_bytes(),
                 partition_rows=job.partition_rows.report(now, len(self._worker.peers)),
             )
+
+
+def _after_upload(upload: Upload, output: Output) -> Output:
+    upload.wait_until_durable()
+    return output
 
 
 def _describe_load(running_tasks: int) -> str:
@@ -400,7 +426,7 @@ def is_disk_full(error: BaseException) -> bool:
     """Whether this worker's own disk has caused ``error``, so another worker may succeed."""
     if isinstance(error, SpillError):
         return True
-    if isinstance(error, OutputError):  # all workers share the output's disk
+    if isinstance(error, OutputError | StoreError):  # all workers share that disk
         return False
     messages = f"{error} {error.__cause__}"
     return any(text in messages for text in DISK_FULL_TEXTS)

@@ -43,6 +43,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
     sizing, options = sizing_of(arguments), worker_options(arguments)
+    options.refuse_shuffle_store()
     if arguments.dry_run:
         return _dry_run(job_spec(arguments, sizing.on_this_machine()), arguments.json)
     cluster = open_cluster(
@@ -101,6 +102,11 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
 def json_object(summary: Summary) -> dict[str, Any]:
     """What ``--json`` prints."""
     removal = {"rows_removed": summary.rows_removed, "previous_version": summary.previous_version}
+    stored = {
+        "store_write_requests": summary.store_write_requests,
+        "store_read_requests": summary.store_read_requests,
+        "bytes_stored": summary.bytes_stored,
+    }
     return {
         "rows": summary.rows,
         "seconds": round(summary.seconds, 3),
@@ -115,6 +121,7 @@ def json_object(summary: Summary) -> dict[str, Any]:
         "output": utf8(summary.output, "--out"),
         **({"create_table": summary.create_table} if summary.create_table else {}),
         **({} if summary.rows_removed is None else removal),
+        **(stored if summary.store_write_requests else {}),
         **({"retries": summary.retries} if summary.retries else {}),
         **({"stages": list(map(dataclasses.asdict, summary.stages))} if summary.stages else {}),
     }

@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 import os
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -47,6 +47,7 @@ from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
 from laminar.query.worker.output_steps import filled
 from laminar.query.worker.row_widths import RowWidths
+from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
 
@@ -163,14 +164,21 @@ class Fetch:
         """The partitions that the rows are in."""
         return Portion(self.source, self.partitions)
 
+    def _rows(self, outputs: Sequence[ShuffleOutput]) -> range:
+        if self.piece is None:
+            return ALL_ROWS
+        return self.piece.of(sum(output.rows for output in outputs))
+
+    def start(self, attempt: Attempt) -> None:
+        """Start to fetch the first rows, within the node's prefetch budget."""
+        outputs = attempt.outputs(self.portion)
+        attempt.start_read(self, outputs, self._rows(outputs))
+
     def batches(self, attempt: Attempt) -> Iterator[pa.RecordBatch]:
         """Fetch the rows, which still have the types in which they were shuffled."""
         columns = list(range(len(self.schema)))
         outputs = attempt.outputs(self.portion)
-        rows = ALL_ROWS
-        if self.piece is not None:
-            rows = self.piece.of(sum(output.rows for output in outputs))
-        for batch in attempt.read(outputs, rows=rows):
+        for batch in attempt.read(outputs, rows=self._rows(outputs), key=self):
             read = batch if batch.num_columns == len(columns) else batch.select(columns)
             if self.offset_column is not None:
                 read = filled(read, self.offset_column, attempt.rows_before(self.portion))

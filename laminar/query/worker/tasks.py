@@ -97,9 +97,12 @@ class StageWork:
     """The estimated size of the stage's widest rows; 0 if they are narrow."""
 
     def prefetch(self, attempt: Attempt, task: Task) -> None:
-        """Start the first download of a queued task. There is memory for only one at a time."""
+        """Start the first download of a queued task, and its reads from a shuffle store."""
         if downloads := task.downloads:
-            downloads[0].start(attempt)
+            downloads[0].start(attempt)  # there is memory for only one at a time
+        if attempt.job.settings.store_folder is not None:
+            for fetch in _fetches(task.feeds):
+                fetch.start(attempt)
 
     def run(self, attempt: Attempt, task: Task) -> Output:
         """Run a task. Raises :class:`~laminar.errors.QueryError` or another error of a job."""

@@ -27,7 +27,9 @@ The modules::
     options     the arguments of a write and of a read
     handle      ``ShuffleOutput``, and the checks that handles can be read together
     origins     the set of written outputs behind a merged handle
+    drops       frees outputs on other nodes
 
+    writing     holder: begins an output, and frees it if the write fails
     row_writer  holder: partitions a task's rows into an output
     output      holder: the blocks of one output
     store       holder: all outputs, by id, shuffle name and owner

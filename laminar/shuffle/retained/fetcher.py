@@ -18,15 +18,17 @@ from threading import Lock
 from typing import Final, NamedTuple
 
 import anyio
+from anyio.abc import TaskGroup
 
 from laminar.arrow.buffer.decoding import Header, HeaderCache
 from laminar.arrow.buffer.segments import Numbers
 from laminar.arrow.pruning import DISTINCT_BYTES_MAX
-from laminar.errors import ClosedError, LaminarError, ProtocolError, RemoteError
+from laminar.errors import ClosedError, LaminarError, ProtocolError, RemoteError, StoreError
 from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.network_memory import NetworkMemory
+from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.absent_holders import AbsentHolders
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.handle import ShuffleOutput
@@ -45,6 +47,8 @@ from laminar.shuffle.retained.read_plan import ALL_ROWS, ReadPlan, output_lost_e
 from laminar.shuffle.retained.reads import ActiveReads, Read
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
+from laminar.shuffle.stored.download import DOWNLOADS_MAX, download
+from laminar.storage.cloud.retries import no_retries_once
 from laminar.support.gil import GIL_MONITOR
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 from laminar.wire.frames import Body
@@ -122,6 +126,8 @@ class Fetcher:
     arrive in ``inbox``. Request numbers start at ``first_number``, which no other process may use.
     """
 
+    _tasks: TaskGroup
+
     def __init__(
         self, store: OutputStore, sender: ShuffleSender, inbox: Inbox, first_number: int
     ) -> None:
@@ -142,10 +148,17 @@ class Fetcher:
         self._reads = ActiveReads()
         self._holders: dict[NodeId, _Holder] = {}
         self._absent_holders = AbsentHolders(sender.config.reconnect_timeout_s)
+        self._download_threads = anyio.CapacityLimiter(DOWNLOADS_MAX)
         self._closed = False
         sender.closed_by_peer[FETCH_CHANNEL] = self._mark_holder_lost
         sender._loss_callbacks[FETCH_CHANNEL] = self._on_requests_lost
         sender._reverse_loss_callbacks[BLOCKS_CHANNEL] = self._mark_holder_lost
+
+    def run_in(self, tasks: TaskGroup) -> None:
+        """Start the background tasks. The downloads of stored outputs run in ``tasks`` too."""
+        self._tasks = tasks
+        tasks.start_soon(self.receive_responses)
+        tasks.start_soon(self.monitor_holders)
 
     # -- calls of readers ------------------------------------------------------------------
 
@@ -158,13 +171,13 @@ class Fetcher:
         parts = None
         if wanted is not None and len(wanted) == 1 and rows == ALL_ROWS and outputs:
             ready_rows, parts = self._plan_read_ahead(outputs, wanted.item())
-            if ready_rows and not any(map(self._is_known_to_be_lost, outputs)):
+            if ready_rows and not any(map(self.is_known_to_be_lost, outputs)):
                 read = Read(ReadPlan(outputs, wanted, self._bytes_per_read, parts=()), ready_rows)
                 read.plan.delivered_bytes = partition_bytes(outputs, wanted.item())
                 self._reads.add(read)
                 return read
         sender = self._sender
-        peers = {output.node for output in outputs} - {sender.local_id}
+        peers = {output.node for output in outputs} - {sender.local_id, ""}
         new_peers = [peer for peer in peers if peer not in sender._links]
         if new_peers:
             sockets = 2 * len(new_peers) if sender._uses_sockets else 0
@@ -185,7 +198,8 @@ class Fetcher:
         finally:
             self._read_ahead_lock.release()
 
-    def _is_known_to_be_lost(self, output: ShuffleOutput) -> bool:
+    def is_known_to_be_lost(self, output: ShuffleOutput) -> bool:
+        """Return whether this node has dropped ``output``, or knows that its holder is gone."""
         location = output._location
         if location.node == self._sender.local_id:
             return self._store.runs_of(location.id) is None
@@ -200,12 +214,17 @@ class Fetcher:
             self._idle_s = 0.0
             self._prefetch(read)
 
+    def send_parts(self, read: Read, parts: list[Part]) -> None:
+        """Request ``parts`` that have no rows. The caller waits for their answers."""
+        if self._closed:
+            raise self._closed_error()
+        self._reads.add(read)
+        self._request_parts(read, parts)
+
     async def take(self, read: Read) -> list[Delivery]:
         """Wait for the next rows; the list is empty at the end. Cancellation loses no rows."""
         while (deliveries := self.take_nowait(read)) is None:
-            if read.failure is not None:
-                # The stored error must not get a traceback, which would keep the caller's frames.
-                raise copy(read.failure)
+            read.raise_if_failed()
             if read.plan.lost:
                 await self._fail_with_all_losses(read)
             else:
@@ -262,7 +281,9 @@ class Fetcher:
         remote_parts = []
         for part in parts:
             node = part.output.node
-            if node == self._sender.local_id:
+            if part.output._index is not None:
+                self._tasks.start_soon(self._download, read, part)
+            elif node == self._sender.local_id:
                 read.plan.resolve(part, self._store.select(part.request, self.header_cache.headers))
             elif self._absent_holders.is_lost(node, part.output._location.incarnation):
                 reason = f"{node} has died or left, or is no member of this cluster"
@@ -274,6 +295,22 @@ class Fetcher:
                 group[0].output.node, _PendingRequest(read, group, self.header_cache.headers)
             )
         read.wake()
+
+    async def _download(self, read: Read, part: Part) -> None:
+        def in_request_thread() -> Selection:
+            read.raise_if_failed()
+            with no_retries_once(lambda: read.failure is not None):
+                return download(self._store.client, part, self.header_cache.headers)
+
+        try:
+            selection = await in_thread(in_request_thread, self._download_threads, abandons=True)
+        except LaminarError as error:
+            read.fail(copy(error))  # without its traceback, which refers to the read
+        except Exception as error:  # noqa: BLE001 - it fails the read, and not the node
+            read.fail(StoreError(f"cannot read {part.output}: {error!r}"))
+        else:
+            read.plan.resolve(part, selection)
+            read.wake()
 
     def _send_probe(self, peer: NodeId) -> None:
         self._send(peer, None)
@@ -287,7 +324,9 @@ class Fetcher:
         if pending is not None:
             holder.pending[number] = pending
             part_requests = [part.request for part in pending.parts]
-            message = Request(part_requests, frame_bytes, tuple(pending.known_headers))
+            message = Request(
+                part_requests, frame_bytes, tuple(pending.known_headers), pending.read.drop
+            )
         try:
             link, channel = channel_to(self._sender, peer, FETCH_CHANNEL)
         except RemoteError as error:

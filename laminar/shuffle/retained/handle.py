@@ -23,10 +23,12 @@ from laminar.model import NodeId
 from laminar.partition.fingerprint import agree
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.origins import Origins
+from laminar.shuffle.stored.index import StoredIndex
+from laminar.support.redaction import without_secrets
 
-HANDLE_VERSION: Final = 2
-"""Version 2 adds the sources of a merge, and the owner. A handle without them is pickled as version
-1, so that nodes of the previous release can read its output."""
+HANDLE_VERSION: Final = 3
+"""Version 2 adds the sources of a merge and the owner, and version 3 the index of a stored output.
+A handle is pickled in the oldest version that has its fields, which earlier releases can read."""
 
 NO_PARTITIONS: Final = np.empty(0, np.uint8)
 
@@ -53,6 +55,7 @@ class Location(NamedTuple):
     """The holder and id of an output, and the sizes from which a reader plans its requests."""
 
     node: NodeId
+    """Empty for a stored output."""
     incarnation: int
     id: bytes
     """Eight bytes that identify the holder's process, then an eight-byte counter."""
@@ -70,11 +73,21 @@ class ShuffleOutput:
     """The handle of one task's output; created by :meth:`laminar.Node.write_shuffle`.
 
     A handle is immutable, hashable and picklable. It takes at most 8 bytes per partition while the
-    partitions are below 4 GiB. Two handles are equal if they name the same output on the same
-    node, even if they :meth:`select` different partitions.
+    partitions are below 4 GiB. The handle of a stored output also has the positions of the blocks.
+    Two handles are equal if they name the same output, even if they :meth:`select` different
+    partitions.
     """
 
-    __slots__ = ("_layout", "_location", "_origin", "_owner", "_rows", "_selected", "_sizes")
+    __slots__ = (
+        "_index",
+        "_layout",
+        "_location",
+        "_origin",
+        "_owner",
+        "_rows",
+        "_selected",
+        "_sizes",
+    )
 
     def __init__(
         self,
@@ -85,7 +98,10 @@ class ShuffleOutput:
         rows: Numbers,
         sizes: Numbers,
         owner: NodeId | None = None,
+        index: StoredIndex | None = None,
     ) -> None:
+        self._index = index
+        """Where the blocks are in the store; ``None`` if a node holds them."""
         self._layout = _intern_layout(layout)
         self._location = location
         self._owner = owner
@@ -105,8 +121,13 @@ class ShuffleOutput:
 
     @property
     def node(self) -> NodeId:
-        """The node that holds the output."""
+        """The node that holds the output; empty for a stored output."""
         return self._location.node
+
+    @property
+    def store(self) -> str | None:
+        """The folder or URI of the store, without credentials; ``None`` if a node holds it."""
+        return None if self._index is None else without_secrets(self._index.store)
 
     @property
     def owner(self) -> NodeId | None:
@@ -121,7 +142,7 @@ class ShuffleOutput:
         copies, but cannot be read. An output that was neither merged nor copied is its own source.
         """
         return frozenset(
-            _source_handle(self._layout, NodeId(node), output_id)
+            unreadable_handle(self._layout, NodeId(node), output_id)
             for output_id, node in origins.members(self._origins)
         )
 
@@ -163,7 +184,8 @@ class ShuffleOutput:
         """Return a smaller handle, with all that a task needs to read just ``partitions``."""
         wanted = np.sort(validate_partitions(partitions, self.partitions))
         selected, rows, sizes = self._partition_stats(wanted)
-        return self._with_partitions(narrowed(selected), rows, sizes)
+        handle = self._with_partitions(narrowed(selected), rows, sizes)
+        return handle if self._index is None else handle._with_index(self._index.select(wanted))
 
     def check_copartitioned(self, other: ShuffleOutput) -> None:
         """Raise ``PartitionerMismatchError`` unless both outputs put a key in the same partition.
@@ -193,8 +215,20 @@ class ShuffleOutput:
     ) -> ShuffleOutput:
         """Return a handle of the same output that describes the ``selected`` partitions."""
         return ShuffleOutput(
-            self._layout, self._location, self._origin, selected, rows, sizes, self._owner
+            self._layout,
+            self._location,
+            self._origin,
+            selected,
+            rows,
+            sizes,
+            self._owner,
+            self._index,
         )
+
+    def _with_index(self, index: StoredIndex) -> ShuffleOutput:
+        handle = self._with_partitions(self._selected, self._rows, self._sizes)
+        handle._index = index
+        return handle
 
     def _without_partitions(self) -> ShuffleOutput:
         """Return a handle of the same output that describes no partition."""
@@ -238,6 +272,9 @@ class ShuffleOutput:
 
     def __repr__(self) -> str:
         counter = int.from_bytes(self._location.id[8:])
+        if not self.node:
+            token = self._location.id[:8].hex()
+            return f"<output {token}-{counter} of {self.name!r} in {self.store or 'a store'}>"
         return f"<output {counter} of {self.name!r} on {self.node}>"
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -249,12 +286,14 @@ class ShuffleOutput:
             _pack_array(self._rows),
             _pack_array(self._sizes),
         )
-        if self._owner is None and not self._is_merged:
-            return _unpickled, (1, *state)
-        return _unpickled, (HANDLE_VERSION, *state, self._owner)
+        if self._index is not None:
+            return _unpickled, (3, *state, self._owner, self._index.packed())
+        if self._owner is not None or self._is_merged:
+            return _unpickled, (2, *state, self._owner)
+        return _unpickled, (1, *state)
 
 
-def _source_handle(layout: Layout, node: NodeId, output_id: bytes) -> ShuffleOutput:
+def unreadable_handle(layout: Layout, node: NodeId, output_id: bytes) -> ShuffleOutput:
     """Build a handle that identifies an output but cannot be read."""
     location = Location(node, _UNKNOWN_INCARNATION, output_id)
     return ShuffleOutput(layout, location, output_id, NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
@@ -282,7 +321,8 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         raise NewerFormatError(
             f"this output handle has version {version}, from a newer release of Laminar: upgrade"
         )
-    layout, location, origin, selected, rows, sizes, *optional_owner = state
+    layout, location, origin, selected, rows, sizes = state[:6]
+    owner, index = (*state[6:], None, None)[:2]
     if selected:
         selected = _unpack_array_cached(*selected)  # many handles select the same partitions
     return ShuffleOutput(
@@ -292,7 +332,8 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         selected,
         _unpack_array(*rows),
         _unpack_array(*sizes),
-        *optional_owner,
+        owner,
+        None if index is None else StoredIndex.unpack(*index),
     )
 
 

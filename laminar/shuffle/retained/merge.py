@@ -15,7 +15,6 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import Run
 from laminar.arrow.buffer.merging import (
-    MergeMemory,
     UnreadableRunError,
     chain_starts,
     merge_steps,
@@ -24,7 +23,7 @@ from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import ConfigError, SpillError
 from laminar.model import NodeId
 from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.shuffle.retained.output import Output, run_bytes
+from laminar.shuffle.retained.output import Output, merge_memory
 from laminar.shuffle.retained.read_plan import output_lost_error
 from laminar.shuffle.retained.store import OutputStore
 
@@ -74,8 +73,7 @@ class Merge:
         self._store = store
         self._output = output
         self._schema = schema
-        size = run_bytes(output.pool)
-        self._memory = MergeMemory(ahead_bytes=2 * size, window_bytes=size // 2)
+        self._memory = merge_memory(output.pool)
 
     def new_temporary(self) -> Output:
         """Begin an output that never becomes readable.

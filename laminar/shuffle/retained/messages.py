@@ -45,6 +45,8 @@ SLICES_MAX: Final = 2048
 REASON_LENGTH_MAX: Final = 512
 PART_DESCRIPTION_BYTES_MAX: Final = 128 * SLICES_MAX
 
+FREED: Final = "it was freed on request"
+
 Ranges: TypeAlias = list[tuple[Unsigned, Unsigned]]
 """Half-open ranges of partitions, as (first, stop)."""
 
@@ -77,6 +79,13 @@ class PartRequest(Struct, frozen=True, array_like=True):
         return sum(max(1, stop - first) for first, stop in self.ranges)
 
 
+class Drop(Struct, frozen=True, array_like=True):
+    """Makes a request free the outputs that its parts name. Each answer is then :data:`FREED`."""
+
+    shuffle: bytes = b""
+    """If given, the request frees all outputs with this name, in UTF-8, instead."""
+
+
 class Request(Struct, frozen=True, omit_defaults=True):
     """The parts that a reader requests from one holder.
 
@@ -88,6 +97,8 @@ class Request(Struct, frozen=True, omit_defaults=True):
     """The size of the largest frame that the reader wants."""
     known_headers: Annotated[tuple[Unsigned, ...], Meta(max_length=KNOWN_HEADERS_MAX)] = ()
     """The checksums of headers that the reader has. Holders before 0.6.0 ignore this field."""
+    drop: Drop | None = None
+    """Holders before 0.7.0 ignore this field."""
 
     def __post_init__(self) -> None:
         if sum(part.partitions for part in self.parts) > PARTITIONS_MAX:

@@ -28,6 +28,8 @@ from laminar.shuffle.retained.handle import (
     validate_partitions,
 )
 from laminar.shuffle.retained.read_plan import ALL_ROWS
+from laminar.shuffle.stored.client import StoreFolder, with_credentials
+from laminar.storage.store_paths import StorePath
 
 
 class WriteHints(NamedTuple):
@@ -54,6 +56,7 @@ class WriteOptions(NamedTuple):
     memory_limit: int | str | BufferPool = "1GiB"
     spill_dir: SpillFolders = None
     owner: str | None = None
+    store: StorePath | StoreFolder | None = None
     hints: WriteHints = WriteHints()
 
     def routing(self) -> Routing:
@@ -89,12 +92,13 @@ class ReadOptions(NamedTuple):
         outputs: ShuffleOutput | Iterable[ShuffleOutput],
         partitions: Partitions | None = None,
         schema: pa.Schema | None = None,
+        store: StorePath | None = None,
     ) -> Self:
         """Validate the user's arguments.
 
         Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``.
         """
-        handles = as_handle_list(outputs)
+        handles = with_credentials(as_handle_list(outputs), store)
         check_schema_argument(schema)
         if schema is not None:
             schema = stored(schema)

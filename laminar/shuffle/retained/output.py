@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import Run
-from laminar.arrow.buffer.merging import chain_starts
+from laminar.arrow.buffer.merging import MergeMemory, chain_starts
 from laminar.arrow.buffer.partition_buffer import BufferPool, PartitionBuffer
 from laminar.arrow.buffer.segments import Numbers, Step, narrowed, segments_of
 from laminar.arrow.buffer.usage import Usage
@@ -30,6 +30,7 @@ from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.retained.response import select_slices
+from laminar.shuffle.stored.index import StoredIndex
 
 _log = logging.getLogger(__name__)
 
@@ -41,6 +42,12 @@ RUN_BYTES_MAX: Final = 64 << 20
 def run_bytes(pool: BufferPool) -> int:
     """Return the target size of the runs of an output in ``pool``."""
     return min(RUN_BYTES_MAX, max(RUN_BYTES_MIN, pool.memory_limit_bytes // 4))
+
+
+def merge_memory(pool: BufferPool) -> MergeMemory:
+    """Return the memory that a merge of runs in ``pool`` may use."""
+    size = run_bytes(pool)
+    return MergeMemory(ahead_bytes=2 * size, window_bytes=size // 2)
 
 
 class Output:
@@ -82,8 +89,11 @@ class Output:
         with self._lock:
             self.check_open()
             if self.buffer is None:
-                self.buffer = PartitionBuffer(self.pool, schema, self._usage)
+                self.buffer = self._new_buffer(schema)
             return self.buffer
+
+    def _new_buffer(self, schema: pa.Schema) -> PartitionBuffer:
+        return PartitionBuffer(self.pool, schema, self._usage)
 
     def check_open(self) -> None:
         """Raise ``ClosedError`` if the output was dropped."""
@@ -97,7 +107,11 @@ class Output:
         for segment in segments_of(step, concatenator, concatenator.for_sorting):
             buffer._add(segment)
             del segment  # frees its memory if the buffer has spilled it
-        buffer._seal()
+        self.seal(buffer)
+
+    def seal(self, buffer: PartitionBuffer, bytes_min: int = 1) -> None:
+        """End the current run of the output's ``buffer``, if that run has ``bytes_min``."""
+        buffer._seal(bytes_min)
 
     def finish(
         self,
@@ -111,11 +125,10 @@ class Output:
         A copy or a merge passes the ``origin`` of its rows.
         """
         buffer = self.open(schema)
-        buffer._seal()
-        buffer._distinct = None  # frees the writer's dictionaries
         for column in buffer._concatenator.pruned_columns:
             _note_pruning(self.name, schema.field(column).name)
-        runs = buffer._runs.copy()
+        runs, index = self._complete(buffer)
+        buffer._distinct = None  # frees the writer's dictionaries
         self._index_runs(runs)
         location = self._current_location()._replace(
             stored_bytes=sum(run.size_bytes for run in runs),
@@ -125,12 +138,21 @@ class Output:
         )
         rows, sizes = _partition_totals(runs, layout.partitions, selected)
         handle = ShuffleOutput(
-            layout, location, origin or self.id, selected, rows, sizes, self.owner
+            layout, location, origin or self.id, selected, rows, sizes, self.owner, index
         )
-        buffer._check_open()  # after a concurrent drop, the handle would wrongly have no rows
+        # After a concurrent drop, the handle would wrongly have no rows.
+        self.open(schema)._check_open()
         self._selected = selected
         self._bare_handle = handle._without_partitions()
         return handle
+
+    def _complete(self, buffer: PartitionBuffer) -> tuple[list[Run], StoredIndex | None]:
+        """End the last run. Return all runs, and their index if they are in a store."""
+        buffer._seal()
+        return buffer._runs.copy(), None
+
+    def discard(self) -> None:
+        """Delete what a failed write has left outside this node."""
 
     def _index_runs(self, runs: list[Run]) -> None:
         first_partitions = [int(run.index.partitions[0]) for run in runs]

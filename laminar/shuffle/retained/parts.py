@@ -24,6 +24,7 @@ from laminar.shuffle.retained.messages import (
     Ranges,
     Selection,
 )
+from laminar.shuffle.stored.index import BlockRows, Blocks, StoredIndex
 
 PART_BYTES: Final = 2 << 20
 """The smallest size of a part that memory permits. Each part costs a request and several thread
@@ -40,6 +41,9 @@ PART_TO_HEADER_RATIO_MIN: Final = 8
 """Each part may need all dictionaries of its output, which should stay a small share of it."""
 
 PART_PARTITIONS_MAX: Final = 1024
+
+STORED_PART_BYTES: Final = 16 << 20
+"""The size of a part of a stored output, after decompression. Each request is billed."""
 
 Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
 """Fetched rows of one output, not yet decoded."""
@@ -61,6 +65,10 @@ class Part:
     """The holder's answer, once it has arrived."""
     on_whole_answer: Callable[[list[BlockSlice]], object] | None = None
     """Called with all ``group_rows``, including the unwanted ones, if one answer has them."""
+    stored_rows: Sequence[BlockRows] = ()
+    """For a stored output: the rows of its blocks."""
+    decoded_bytes: int = 0
+    """For a stored output: the size after decompression, which ``request`` does not include."""
 
     @classmethod
     def existence_check(cls, output: ShuffleOutput) -> Part:
@@ -111,6 +119,12 @@ def split_into_parts(
     """Yield the parts of a read in the order of delivery, for the rows at positions ``rows``."""
     position = 0
     for output in outputs:
+        if output._index is not None:
+            numbers, row_counts, _ = output._partition_stats(partitions)
+            wanted_rows = range(rows.start - position, rows.stop - position)
+            yield from _stored_parts(output, output._index, numbers, wanted_rows)
+            position += int(row_counts.sum())
+            continue
         # Each part is sent with its dictionaries, so it should not be smaller than any block.
         target_bytes = max(part_bytes, output._location.largest_bytes)
         for group in _group_partitions(output, partitions, target_bytes):
@@ -119,6 +133,48 @@ def split_into_parts(
             position += group.rows
             if start < stop:
                 yield from _split_group(output, group, range(start, stop), target_bytes)
+
+
+def _stored_parts(
+    output: ShuffleOutput, index: StoredIndex, partitions: Numbers, wanted_rows: range
+) -> Iterator[Part]:
+    """Divide the wanted rows of a stored output. Its index tells the exact blocks."""
+    table = index.blocks
+    collected: list[BlockRows] = []
+    blocks: set[int] = set()
+    decoded_bytes = position = 0
+    for block, start, stop in index.rows_of(partitions):
+        shift = start - position  # from a position in the read to a row of the block
+        position += stop - start
+        rows = range(max(start, wanted_rows.start + shift), min(stop, wanted_rows.stop + shift))
+        if not rows:
+            continue
+        if block not in blocks:
+            if decoded_bytes >= STORED_PART_BYTES:
+                yield _stored_part(output, table, collected, blocks)
+                collected, blocks, decoded_bytes = [], set(), 0
+            # The first header does not count, because a smaller part would need it too.
+            header = table.headers.item(block) - 1
+            if header >= 0 and header not in blocks:
+                decoded_bytes += table.size_bytes.item(header) if blocks else 0
+                blocks.add(header)
+            blocks.add(block)
+            decoded_bytes += table.size_bytes.item(block)
+        collected.append(BlockRows(block, rows.start, rows.stop))
+    if collected:
+        yield _stored_part(output, table, collected, blocks)
+
+
+def _stored_part(
+    output: ShuffleOutput, table: Blocks, stored_rows: list[BlockRows], blocks: set[int]
+) -> Part:
+    rows = sum(stop - start for _, start, stop in stored_rows)
+    stored_bytes = sum(map(table.stored_bytes.item, blocks))
+    request = PartRequest(output._location.id, [], 0, rows, stored_bytes)
+    decoded_bytes = sum(map(table.size_bytes.item, blocks))
+    part = Part(output, request, rows, range(rows), is_first=True)
+    part.stored_rows, part.decoded_bytes = stored_rows, decoded_bytes
+    return part
 
 
 def _group_partitions(

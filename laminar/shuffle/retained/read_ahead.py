@@ -102,7 +102,7 @@ class ReadAhead:
 
         ``free_bytes`` returns the part of the node's budget that no read and no window uses.
         """
-        if any(output._selected is not None for output in outputs):
+        if any(output._selected is not None or output._index for output in outputs):
             return None, None
         key = tuple([output._location.id for output in outputs])
         sequence = self._sequences.get(key)

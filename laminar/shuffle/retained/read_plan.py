@@ -122,8 +122,8 @@ class ReadPlan:
     def take(self) -> list[Delivery]:
         """Remove and return the next rows that have arrived, up to about one full-size part."""
         deliveries: list[Delivery] = []
-        self.delivered_bytes = 0
-        while self._requested and not self.lost and self.delivered_bytes < self._part_bytes:
+        self.delivered_bytes = decoded_bytes = 0
+        while self._requested and not self.lost and decoded_bytes < self._part_bytes:
             part = self._requested[0]
             selection = part.selection
             if selection is None:
@@ -134,6 +134,7 @@ class ReadPlan:
             if not self._advance(part, selection):
                 break
             self.delivered_bytes += part.request.bytes_max
+            decoded_bytes += part.decoded_bytes or part.request.bytes_max
             deliveries.append((part.output, _trim_to_wanted_rows(part, selection)))
             if selection.complete:
                 if part.on_whole_answer is not None and part.is_first:
@@ -224,7 +225,8 @@ def _describe_losses(lost: list[ShuffleOutput], reasons: Mapping[ShuffleOutput, 
     """Name one lost output for each holder and reason, and count the others."""
     by_holder_and_reason: dict[tuple[str, str], list[ShuffleOutput]] = {}
     for output in lost:
-        by_holder_and_reason.setdefault((output.node, reasons[output]), []).append(output)
+        holder = output.store or output.node
+        by_holder_and_reason.setdefault((holder, reasons[output]), []).append(output)
     groups = list(by_holder_and_reason.values())
     descriptions = []
     for first, *others in groups[:NAMED_MAX]:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Self
+from typing import Final, NamedTuple, Self
 
 import anyio
 import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import BlockSlice
-from laminar.arrow.buffer.decoding import BlockDecoder
+from laminar.arrow.buffer.decoding import BlockDecoder, HeaderCache
 from laminar.arrow.buffer.segments import joined
 from laminar.arrow.codec import Piece
 from laminar.arrow.concatenation import Concatenator
@@ -48,9 +48,13 @@ class ShuffleReader:
         """The schema of the rows."""
         self._fetcher = fetcher
         self._read = read
-        self._concatenator = concatenator
-        self._trusted_node = trusted
-        """The only node whose values need no validation; ``None`` trusts all nodes."""
+        # ``trusted`` is the only node whose values need no validation; ``None`` trusts all nodes.
+        self._decoder = DeliveryDecoder(
+            schema,
+            concatenator,
+            fetcher.header_cache,
+            validates=lambda output: trusted is not None and output.node != trusted,
+        )
         self._undecoded: list[Delivery] = []
         """Fetched rows, which are kept here so that a cancelled decoding does not lose them."""
         self._batches: deque[pa.RecordBatch] = deque()
@@ -128,26 +132,42 @@ class ShuffleReader:
 
     def _decode(self, deliveries: Sequence[Delivery]) -> list[pa.RecordBatch]:
         """Decode fetched blocks. If a block is damaged, return no rows; the next fetch raises."""
+        return self._decoder.decode(deliveries, self._read.plan.lost)
+
+
+class DeliveryDecoder(NamedTuple):
+    """Decodes the fetched blocks of one read."""
+
+    schema: pa.Schema
+    concatenator: Concatenator
+    header_cache: HeaderCache
+    validates: Callable[[ShuffleOutput], bool]
+    """Whether the values of an output are validated."""
+
+    def decode(
+        self, deliveries: Sequence[Delivery], lost: dict[ShuffleOutput, str]
+    ) -> list[pa.RecordBatch]:
+        """Return the rows. If a block is damaged, return none, and add its output to ``lost``."""
         pieces: list[Piece] = []
         decoders: dict[bool, BlockDecoder] = {}
         for output, slices in deliveries:
-            validate = self._trusted_node is not None and output.node != self._trusted_node
+            validate = self.validates(output)
             if validate not in decoders:
                 decoders[validate] = BlockDecoder(
-                    self.schema, self._fetcher.header_cache, validate_full=validate
+                    self.schema, self.header_cache, validate_full=validate
                 )
             try:
-                batches = decoders[validate].decode_all(slices, self._concatenator)
+                batches = decoders[validate].decode_all(slices, self.concatenator)
             except (ProtocolError, SpillError) as error:
                 if isinstance(error, ProtocolError) and error.reason == "arrow":
                     # Not a loss: the checksum matched, so a rerun would write the same block.
                     raise _invalid_data_error(output, error) from error
-                self._read.plan.lost[output] = f"it is damaged, or was dropped: {error}"
+                lost[output] = f"it is damaged, or was dropped: {error}"
                 return []
             # Measuring a batch takes as long as decoding it, and an estimate is enough.
             sizes = _estimate_batch_sizes(slices, len(batches))
             pieces += map(Piece, batches, sizes)
-        return list(joined(pieces, self._concatenator, JOINED_BYTES_MAX))
+        return list(joined(pieces, self.concatenator, JOINED_BYTES_MAX))
 
 
 def _are_blocks_ready(deliveries: Sequence[Delivery]) -> bool:

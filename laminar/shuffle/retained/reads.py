@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from copy import copy
 from weakref import WeakKeyDictionary
 
 import anyio
 
 from laminar.errors import LaminarError
+from laminar.shuffle.retained.messages import Drop
 from laminar.shuffle.retained.parts import Delivery
 from laminar.shuffle.retained.read_plan import ReadPlan
 
@@ -15,8 +17,12 @@ from laminar.shuffle.retained.read_plan import ReadPlan
 class Read:
     """A read in progress: its plan, its error, and the signal that wakes its consumer."""
 
-    def __init__(self, plan: ReadPlan, ready_rows: list[Delivery] | None = None) -> None:
+    def __init__(
+        self, plan: ReadPlan, ready_rows: list[Delivery] | None = None, drop: Drop | None = None
+    ) -> None:
         self.plan = plan
+        self.drop = drop
+        """Set if the requests free their outputs instead of reading them."""
         self.ready_rows = ready_rows or []
         """All rows of the read, if an earlier read has fetched them. The plan then has none."""
         self.failure: LaminarError | None = None
@@ -28,6 +34,11 @@ class Read:
     def is_healthy(self) -> bool:
         """Whether the read has neither failed nor found a lost output."""
         return self.failure is None and not self.plan.lost
+
+    def raise_if_failed(self) -> None:
+        """Raise a copy of the failure, as a traceback in it would keep the caller's frames."""
+        if self.failure is not None:
+            raise copy(self.failure)
 
     def take_ready_rows(self) -> list[Delivery]:
         """Remove and return :attr:`ready_rows`, in any thread."""

@@ -92,7 +92,7 @@ class RowWriter:
                     # A run is complete when another step like this one would not fit. Two
                     # large steps in one run would have to be sorted a second time.
                     step_bytes = buffer._concatenator.size_of(batch)
-                    buffer._seal(max(1, self._run_bytes - step_bytes))
+                    self._output.seal(buffer, max(1, self._run_bytes - step_bytes))
 
     def _open_buffer(self, schema: pa.Schema) -> PartitionBuffer:
         self._routing.partitioner.check(schema)

@@ -26,9 +26,11 @@ from laminar.shuffle.inbound.items import Arrived
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.messages import (
+    FREED,
     REQUEST_BYTES_MAX,
     Reassembler,
     Request,
+    Selection,
     decode_request,
 )
 from laminar.shuffle.retained.response import ResponseWriter
@@ -112,7 +114,11 @@ class BlockServer:
         """Send the response frame by frame, as the channel gets room."""
         config = self._sender.config
         known_headers = frozenset(request.known_headers)
-        selections = [self._store.select(part, known_headers) for part in request.parts]
+        if request.drop is None:
+            selections = [self._store.select(part, known_headers) for part in request.parts]
+        else:
+            await in_thread(partial(self._drop, request, request.drop.shuffle), self._threads)
+            selections = [Selection.of_lost_output(FREED)] * len(request.parts)
         may_compress = config.compression is not None  # which parses the blocks
         response = ResponseWriter(number, selections, known_headers, verifies=may_compress)
         schema = None
@@ -144,6 +150,13 @@ class BlockServer:
                 await checkpoint()  # let the link send the frame while it is in the CPU's cache
         for reason in set(response.failures.values()):
             _log.warning("%s cannot fetch an output: %s", peer, reason)
+
+    def _drop(self, request: Request, shuffle: bytes) -> None:
+        if shuffle:
+            self._store.drop_all(self._store.list_outputs(shuffle.decode(errors="surrogatepass")))
+        else:
+            for part in request.parts:
+                self._store.drop(part.output)
 
     def _encode_frame(
         self, response: ResponseWriter, schema: pa.Schema | None, frame_bytes: int

@@ -10,7 +10,7 @@ import logging
 import random
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final, Self
 
@@ -21,16 +21,18 @@ import pyarrow as pa
 from laminar.arrow.codec import ArrowData, empty_batch
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ConfigError
-from laminar.model import NodeId, node_id
+from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.shuffle.offload import StoppableSteps, advance, clean_up, in_thread
 from laminar.shuffle.partitioned.collector import Rows
 from laminar.shuffle.receiver import ShuffleReceiver
-from laminar.shuffle.retained import origins
+from laminar.shuffle.retained import origins, writing
+from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import (
     ShuffleOutput,
     as_handle_list,
+    check_readable,
     require_handle,
 )
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
@@ -43,6 +45,8 @@ from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import RetainedStatistics
+from laminar.shuffle.stored.client import StoreFolder, delete_outputs, delete_shuffle
+from laminar.storage.store_paths import StorePath
 from laminar.support.forks import refuse_after_fork
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
 
@@ -85,8 +89,7 @@ class RetainedOutputs:
     async def __aenter__(self) -> Self:
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._tasks.start_soon(self._server.run)
-        self._tasks.start_soon(self.fetcher.receive_responses)
-        self._tasks.start_soon(self.fetcher.monitor_holders)
+        self.fetcher.run_in(self._tasks)
         self._tasks.start_soon(self._expire_owners)
         refuse_after_fork(self.fetcher, "reader")
         return refuse_after_fork(self, "node")
@@ -101,40 +104,25 @@ class RetainedOutputs:
 
     # -- writing ---------------------------------------------------------------------------
 
-    def _begin(self, name: str, options: WriteOptions) -> Output:
-        owner: object = options.owner
-        if not isinstance(owner, str | None):
-            raise ConfigError(f"owner must be the id of a node, got {type(owner).__name__}")
-        pool = self.store.pool(options.memory_limit, options.spill_dir)
-        owner_id = None if owner is None else node_id(owner)
-        return self.store.begin(name, pool, owner_id)
-
-    @contextmanager
-    def writing_blocking(self, name: str, options: WriteOptions) -> Iterator[Output]:
-        """Yield a new output, and drop it if the block raises. Not for the event loop's thread."""
-        output = self._begin(name, options)
-        try:
-            yield output
-        except BaseException:
-            self.store.drop(output.id)
-            raise
-
     @asynccontextmanager
-    async def _writing(self, name: str, options: WriteOptions) -> AsyncIterator[Output]:
-        """Yield a new output, and drop it if the block raises or is cancelled."""
-        output = self._begin(name, options)
+    async def _writing(
+        self, name: str, options: WriteOptions, *, is_sorted: bool = False
+    ) -> AsyncIterator[Output]:
+        """Yield a new output, and abandon it if the block raises or is cancelled."""
+        output = writing.begin(self.store, name, options, is_sorted=is_sorted)
         try:
             yield output
+            if options.store is not None:
+                await self._free([output])
         except BaseException:
-            await self._free([output])
+            # The deletion of stored objects must not delay other drops.
+            limiter = self._drop_limiter if options.store is None else anyio.CapacityLimiter(1)
+            await clean_up(partial(writing.abandon, self.store, output), limiter)
             raise
 
     def write_blocking(self, name: str, rows: Rows, options: WriteOptions) -> ShuffleOutput:
         """Write an output in the calling thread, which must not be the event loop's."""
-        with self.writing_blocking(name, options) as output:
-            writer = RowWriter(output, options.routing(), options.schema, options.hints)
-            writer.write_all(rows, options.partition)
-            return writer.finish()
+        return writing.write_blocking(self.store, name, rows, options)
 
     async def write(
         self, name: str, rows: Rows | AsyncIterable[ArrowData], options: WriteOptions
@@ -159,9 +147,9 @@ class RetainedOutputs:
     async def copy(self, source: ShuffleOutput, options: WriteOptions) -> ShuffleOutput:
         """Copy ``source`` to this node; see :meth:`laminar.Node.copy_output`."""
         schema = require_handle(source).schema
-        if options.owner is None:
+        if options.owner is None and options.store is None:
             options = options._replace(owner=source.owner)
-        async with self._writing(source.name, options) as output:
+        async with self._writing(source.name, options, is_sorted=True) as output:
             await self._fetch_into(output, source, schema, all_sources=[source])
             finish = partial(
                 output.finish, schema, source._layout, source._origin, source._selected
@@ -189,7 +177,8 @@ class RetainedOutputs:
             positions = np.arange(first_row, first_row + batch.num_rows)
             row_partitions = partitions[partition_ends.searchsorted(positions, "right")]
             buffer._add_rows(batch, row_partitions, borrowed=True)
-            buffer._seal(run_bytes(output.pool) // 8)  # sorted rows gain nothing from long runs
+            # Sorted rows gain nothing from long runs.
+            output.seal(buffer, run_bytes(output.pool) // 8)
 
         async with self.read(ReadOptions.of(source, schema=schema)) as reader:
             # The parts are already determined, so this changes only the report of a loss.
@@ -198,7 +187,7 @@ class RetainedOutputs:
             async for batch in reader:
                 await in_thread(partial(store_batch, batch, copied_rows), None)
                 copied_rows += batch.num_rows
-        await in_thread(buffer._seal, None)
+        await in_thread(partial(output.seal, buffer), None)
 
     async def merge(self, outputs: Iterable[ShuffleOutput], options: WriteOptions) -> ShuffleOutput:
         """Merge ``outputs`` into one on this node; see :meth:`laminar.Node.merge_outputs`."""
@@ -207,9 +196,9 @@ class RetainedOutputs:
             raise ConfigError("merge_outputs needs at least one output")
         schema = ReadOptions.of(sources).schema  # also checks that they can be read together
         selected = common_selection(sources)
-        if options.owner is None:
+        if options.owner is None and options.store is None:
             options = options._replace(owner=common_owner(sources))
-        async with self._writing(sources[0].name, options) as output:
+        async with self._writing(sources[0].name, options, is_sorted=True) as output:
             merge = Merge(self.store, output, schema)
             await self._run_merge(merge, [source for source in sources if source.rows], schema)
             origin = origins.union(source._origins for source in sources)
@@ -295,20 +284,42 @@ class RetainedOutputs:
         if outputs:
             await clean_up(partial(self.store.drop_all, outputs), self._drop_limiter)
 
-    async def drop_shuffle(self, name: str) -> None:
-        """Free this node's outputs of a shuffle; see :meth:`laminar.Node.drop_shuffle`."""
+    async def drop_shuffle(
+        self, name: str, nodes: Iterable[NodeId] = (), store: StorePath | None = None
+    ) -> None:
+        """Free a shuffle here, on other ``nodes`` and in a ``store``."""
         if not isinstance(name, str):
             raise ConfigError(
                 f"drop_shuffle takes the name of a shuffle, got {type(name).__name__}; to drop one "
                 "output, call drop_output"
             )
+        place = None if store is None else StoreFolder.of(store, name)
         await self._free(self.store.list_outputs(name))
+        if place is not None:
+            await in_thread(partial(delete_shuffle, place), None, abandons=True)
+        if name and (others := set(nodes) - {self.store.node}):
+            await drop_remote_shuffle(self.fetcher, name, others)
 
     async def drop_output(self, output: ShuffleOutput) -> None:
-        """Free one output of this node; see :meth:`laminar.Node.drop_output`."""
-        if require_handle(output).node != self.store.node:
-            raise ConfigError(f"{self.store.node} does not hold {output}: drop it on {output.node}")
-        await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
+        """Free one output of this node or of a store; see :meth:`laminar.Node.drop_output`."""
+        if require_handle(output).node not in (self.store.node, ""):
+            raise ConfigError(
+                f"{self.store.node} does not hold {output}: drop it on {output.node}, or call "
+                "drop_outputs"
+            )
+        await self.drop_outputs([output])
+
+    async def drop_outputs(self, outputs: list[ShuffleOutput]) -> None:
+        """Free ``outputs`` wherever they are; see :meth:`laminar.Node.drop_outputs`."""
+        stored = [output for output in outputs if not output.node]
+        check_readable(stored, None)  # the sources of a handle lack the names of the objects
+        for output in outputs:
+            if output.node == self.store.node:
+                await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
+        if stored:
+            await in_thread(partial(delete_outputs, stored), None, abandons=True)
+        if remote := [output for output in outputs if output.node not in (self.store.node, "")]:
+            await drop_remote_outputs(self.fetcher, remote)
 
     # -- reading ---------------------------------------------------------------------------
 
@@ -343,6 +354,7 @@ class RetainedOutputs:
             self._server.served_bytes,
             self.fetcher.fetched_bytes,
             self.fetcher.failed_reads,
+            self.store.client.statistics,
         )
 
 

@@ -14,12 +14,13 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from threading import Lock
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from laminar.arrow.buffer.blocks import Run
 from laminar.arrow.buffer.partition_buffer import (
     BufferPool,
+    MemoryPool,
     PartitionBuffer,
     SpillFolders,
     check_no_spill_dir,
@@ -27,11 +28,16 @@ from laminar.arrow.buffer.partition_buffer import (
 )
 from laminar.arrow.buffer.usage import Usage
 from laminar.config.sizes import parse_size
-from laminar.errors import ClosedError, ConfigError
+from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.retained.handle import Location
 from laminar.shuffle.retained.messages import PartRequest, Selection
 from laminar.shuffle.retained.output import Output
+from laminar.shuffle.stored.client import StoreClient, StoreFolder, check_shuffle_name
+from laminar.shuffle.stored.output import StoredOutput
+
+DROPPED: Final = "it was dropped"
+RESTARTED: Final = "{} has restarted"
 
 _Index: TypeAlias = dict[str, dict[bytes, Output]]
 """Maps a shuffle name or an owner to its outputs, by id."""
@@ -62,6 +68,8 @@ class OutputStore:
         self._pools: WeakValueDictionary[tuple[int, tuple[Path, ...]], BufferPool]
         self._pools = WeakValueDictionary()
         self._closed = False
+        self.client = StoreClient()
+        """Sends the requests for stored outputs."""
 
     def pool(self, memory_limit: int | str | BufferPool, spill_dir: SpillFolders) -> BufferPool:
         """Return the buffer pool that all outputs with these settings share."""
@@ -77,15 +85,29 @@ class OutputStore:
                 self._pools[limit_bytes, folders] = pool
             return pool
 
-    def begin(self, name: str, pool: BufferPool, owner: NodeId | None) -> Output:
-        """Register an empty output, which the caller must finish or drop."""
-        if not isinstance(name, str) or not name:  # type: ignore[redundant-expr]
-            raise ConfigError(f"the name of a shuffle must be a non-empty string, got {name!r}")
+    def memory_pool(self, memory_limit: int | str) -> BufferPool:
+        """Return the pool that stored outputs share on a machine without a writable disk."""
+        limit_bytes = parse_size(memory_limit)
+        with self._lock:
+            return self._pools.setdefault((limit_bytes, ()), MemoryPool(limit_bytes))
+
+    def begin(
+        self, name: str, pool: BufferPool, owner: NodeId | None, place: StoreFolder | None = None
+    ) -> Output:
+        """Register an empty output, which the caller must finish or drop.
+
+        An output that goes to a ``place`` in a store must be dropped here in either case.
+        """
+        check_shuffle_name(name)
         with self._lock:
             if self._closed:
                 raise ClosedError(f"node {self.node} is closed: write inside its with block")
             output_id = self._token + next(self._counter).to_bytes(8)
-            output = Output(name, partial(self._location_of, output_id), owner, pool, self._usage)
+            if place is None:
+                location = partial(self._location_of, output_id)
+                output = Output(name, location, owner, pool, self._usage)
+            else:
+                output = StoredOutput(name, output_id, pool, self.client, place)
             self._outputs[output_id] = output
             for index, key in self._indexes_of(output):
                 index.setdefault(key, {})[output_id] = output
@@ -119,8 +141,8 @@ class OutputStore:
     def why_missing(self, output_id: bytes) -> str:
         """Explain why this node lacks an output, although a handle names it as the holder."""
         if output_id.startswith(self._token):
-            return "it was dropped"
-        return f"{self.node} has restarted"
+            return DROPPED
+        return RESTARTED.format(self.node)
 
     def list_outputs(self, name: str | None) -> list[Output]:
         """List the outputs of the shuffle ``name``, finished or not; ``None`` lists all."""

@@ -53,13 +53,23 @@ class AzureBucket:
     def __str__(self) -> str:
         return self._display_name
 
-    def names(self) -> Iterator[str]:
+    def names(self, prefix: str = "") -> Iterator[str]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
-        yield from self._list("metadata")
+        yield from self._list("metadata", prefix)
 
-    def read(self, name: str) -> bytes:
+    def read(self, name: str, offsets: range | None = None) -> bytes:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.read`."""
-        content: bytes = self._call(lambda: self._blob(name).download_blob().readall(), name)
+        bounds = (offsets.start, len(offsets)) if offsets else ()
+
+        def attempt() -> Any:
+            try:
+                return self._blob(name).download_blob(*bounds).readall()
+            except HttpResponseError as error:
+                if error.status_code == HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE:
+                    return b""
+                raise
+
+        content: bytes = self._call(attempt, name)
         return content
 
     def write(self, name: str, data: bytes) -> None:
@@ -104,9 +114,10 @@ class AzureBucket:
             if name not in there:
                 yield Upload(name, ONLY_ONE)
 
-    def _list(self, include: str) -> Iterator[str]:
+    def _list(self, include: str, prefix: str = "") -> Iterator[str]:
         def page(token: str | None) -> tuple[list[Any], str | None]:
-            pages = self._container.list_blobs(self._prefix, include=[include]).by_page(token)
+            listing = self._container.list_blobs(self._prefix + prefix, include=[include])
+            pages = listing.by_page(token)
             return list(next(pages)), pages.continuation_token
 
         token = None

@@ -50,11 +50,11 @@ class Bucket(Protocol):
     retries.
     """
 
-    def names(self) -> Iterator[str]:
-        """List the names of all objects. Most services sort them."""
+    def names(self, prefix: str = "") -> Iterator[str]:
+        """List the names that start with ``prefix``. Most services sort them."""
 
-    def read(self, name: str) -> bytes:
-        """The content of a small object.
+    def read(self, name: str, offsets: range | None = None) -> bytes:
+        """The content of a small object, or those of its ``offsets`` that the object has.
 
         Raises :class:`~laminar.errors.NotFoundError` only if the service says that the bucket has
         no such object.

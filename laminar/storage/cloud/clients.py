@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
 
-_BUCKETS: Final = tuple(f"{scheme}://" for scheme in ("s3", "gs", *ALIASES, *AZURE_SCHEMES))
+BUCKET_SCHEMES: Final = tuple(f"{scheme}://" for scheme in ("s3", "gs", *ALIASES, *AZURE_SCHEMES))
 _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 
 _CREDENTIALS_VALID: Final = timedelta(minutes=10)
@@ -221,7 +221,7 @@ def open_obstore(uri: str) -> Any:
     options: dict[str, Any] = {
         "config": settings or None,
         "client_options": {"allow_http": True} if http else None,
-        "retry_config": {"max_retries": 0} if uri.lower().startswith(_BUCKETS) else None,
+        "retry_config": {"max_retries": 0} if uri.lower().startswith(BUCKET_SCHEMES) else None,
         "credential_provider": provide if _temporary_credentials(uri) else token_provider(uri),
     }
     return from_url(_plain(uri), **options)

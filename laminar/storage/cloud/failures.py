@@ -104,6 +104,11 @@ def is_denied(error: BaseException) -> bool:
     return _NOT_PERMITTED.search(str(error)) is not None
 
 
+def is_beyond_end(error: BaseException | None) -> bool:
+    """Whether ``obstore`` has requested a range that starts after the end of the object."""
+    return re.search(r"\b416 Range", str(error)) is not None
+
+
 def by_cause(error: BaseException) -> Failure | None:
     """Classify an error of an Iceberg catalog, by the error of its HTTP client that caused it."""
     cause: BaseException | None = error

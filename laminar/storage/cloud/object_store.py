@@ -15,7 +15,8 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
 from laminar.storage.cloud.clients import open_obstore, token_provider
-from laminar.storage.cloud.failures import Failure, by_words, with_remedy
+from laminar.storage.cloud.failures import Failure, by_words, is_beyond_end, with_remedy
+from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
 from laminar.support.extras import missing_extra
@@ -89,7 +90,14 @@ class ObjectStore:
         elif start:
             options["range"] = {"offset": start}
         get = partial(self._api.get, self._bucket, check_name(name), options=options)
-        content = pa.py_buffer(self._call("read", name, lambda: get().bytes()))
+        try:
+            content = pa.py_buffer(self._call("read", name, lambda: get().bytes()))
+        except StoreError as error:
+            if size is None or not is_beyond_end(error.__cause__):
+                raise
+            raise CorruptObjectError(
+                f"{self}/{name} is truncated: it ends before byte {start:,}"
+            ) from error
         if size is not None and len(content) < size:
             raise CorruptObjectError(
                 f"{self}/{name} is truncated: it has {start + len(content):,} bytes, not the "
@@ -108,6 +116,16 @@ class ObjectStore:
         """See :meth:`laminar.storage.store.Store.delete`."""
         with suppress(NotFoundError):  # some services report a missing object as an error
             self._call("delete", check_name(name), partial(self._api.delete, self._bucket, name))
+
+    def delete_all(self, names: Sequence[str]) -> None:
+        """Delete those of ``names`` that exist, with few requests where the service allows."""
+        if not names:
+            return
+        delete = partial(self._api.delete, self._bucket, list(map(check_name, names)))
+        try:
+            self._call("delete", names[0], delete)
+        except NotFoundError:  # which has stopped the deletion of the others
+            all_results(self.delete, names)
 
     def _call(self, action: str, name: str, request: Callable[[], T]) -> T:
         def attempt() -> T:

@@ -83,17 +83,25 @@ class S3Bucket:
     def __str__(self) -> str:
         return self._display_name
 
-    def names(self) -> Iterator[str]:
+    def names(self, prefix: str = "") -> Iterator[str]:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
-        for page in self._pages("list_objects_v2", self._prefix):
+        for page in self._pages("list_objects_v2", self._prefix + prefix):
             for entry in page.get("Contents", ()):
                 yield entry["Key"].removeprefix(self._prefix)
 
-    def read(self, name: str) -> bytes:
+    def read(self, name: str, offsets: range | None = None) -> bytes:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.read`."""
-        content: bytes = self._call(
-            lambda **where: self._client.get_object(**where)["Body"].read(), name
-        )
+        options = {"Range": f"bytes={offsets[0]}-{offsets[-1]}"} if offsets else {}
+
+        def attempt(**where: Any) -> Any:
+            try:
+                return self._client.get_object(**where)["Body"].read()
+            except ClientError as error:
+                if error.response["Error"]["Code"] == "InvalidRange":
+                    return b""
+                raise
+
+        content: bytes = self._call(attempt, name, **options)
         return content
 
     def write(self, name: str, data: bytes) -> None:

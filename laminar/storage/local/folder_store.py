@@ -94,6 +94,24 @@ class FolderStore:
         with failing_as("delete", path):
             path.unlink(missing_ok=True)
 
+    def delete_all(self, names: Sequence[str]) -> None:
+        """Delete those of ``names`` that exist."""
+        for name in names:
+            self.delete(name)
+
+    def remove_if_empty(self) -> None:
+        """Delete the temporary files, which fails their writes, and the folder if that is all."""
+        with failing_as("delete", self._path):
+            for path in self._unfinished.glob("*"):
+                path.unlink(missing_ok=True)
+            for folder in (self._unfinished, self._path):
+                try:
+                    folder.rmdir()
+                except OSError as error:
+                    if error.errno not in (errno.ENOENT, errno.ENOTEMPTY, errno.EEXIST):
+                        raise
+        self._made.clear()
+
     def _path_of(self, name: str) -> Path:
         return self._path.joinpath(*check_name(name).split("/"))
 
@@ -110,8 +128,8 @@ class FolderStore:
     def _delete_abandoned(self) -> None:
         """Delete abandoned temporary files; after an error, the next open retries."""
         oldest = time.time() - _ABANDONED_AFTER_S
-        with suppress(OSError):
-            for entry in os.scandir(self._unfinished):
+        with suppress(OSError), os.scandir(self._unfinished) as entries:
+            for entry in entries:
                 if entry.stat().st_mtime < oldest:
                     os.unlink(entry.path)
 

@@ -1,0 +1,54 @@
+"""The folder that a job has in its ``shuffle_store``, from the job's start to its end."""
+
+from __future__ import annotations
+
+import math
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final
+
+import anyio
+import anyio.to_thread
+
+from laminar.errors import StoreError
+from laminar.shuffle.stored.client import StoreFolder, create_shuffle, delete_shuffle
+from laminar.storage.cloud.retries import no_retries_once
+from laminar.storage.store_paths import StorePath
+
+FAILED_JOB_RETRIES_S: Final = 3.0
+"""How long the deletion waits for an unreachable store after an error or Ctrl-C."""
+
+
+def new_job_folder(store: StorePath | None) -> StoreFolder | None:
+    """Name a folder that no other job uses; ``None`` without a ``store``."""
+    return None if store is None else StoreFolder.of(store, f"job {secrets.token_hex(16)}")
+
+
+@asynccontextmanager
+async def job_folder(place: StoreFolder | None, warn: Callable[[str], None]) -> AsyncIterator[None]:
+    """Check the store, and delete the job's objects afterwards. Raises ``StoreError``.
+
+    All attempts must have stopped when the block ends. A failed deletion only causes a warning.
+    """
+    if place is None:
+        yield
+        return
+    has_failed = True
+
+    def delete() -> None:
+        give_up_at = time.monotonic() + (FAILED_JOB_RETRIES_S if has_failed else math.inf)
+        with no_retries_once(lambda: time.monotonic() > give_up_at):
+            delete_shuffle(place)
+
+    await anyio.to_thread.run_sync(create_shuffle, place)
+    try:
+        yield
+        has_failed = False
+    finally:
+        try:
+            with anyio.CancelScope(shield=True):
+                await anyio.to_thread.run_sync(delete)
+        except StoreError as error:
+            warn(f"warning: delete the job's shuffled rows in {place.folder}: {error}")

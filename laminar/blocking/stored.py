@@ -1,0 +1,184 @@
+"""The functions that write, read and drop stored shuffle output without a node."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future, wait
+from functools import cache
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.arrow.buffer.decoding import HeaderCache
+from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
+from laminar.arrow.concatenation import Concatenator
+from laminar.blocking.portal import checked_timeout
+from laminar.blocking.retained import BlockingShuffleReader, Scans
+from laminar.config import ShuffleConfig
+from laminar.errors import ConfigError
+from laminar.model import NodeId
+from laminar.partition.hash_names import HashName
+from laminar.partition.range_partitioner import Nulls
+from laminar.shuffle.network_memory import NetworkMemory
+from laminar.shuffle.partitioned.collector import Placing, Rows
+from laminar.shuffle.partitioned.routing import Key
+from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
+from laminar.shuffle.retained.messages import Selection
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.parts import Part
+from laminar.shuffle.retained.read_plan import ReadPlan, output_lost_error
+from laminar.shuffle.retained.reader import DeliveryDecoder
+from laminar.shuffle.retained.store import OutputStore
+from laminar.shuffle.retained.writing import write_blocking
+from laminar.shuffle.statistics import StoreStatistics
+from laminar.shuffle.stored.client import (
+    StoreFolder,
+    delete_outputs,
+    delete_shuffle,
+    with_credentials,
+)
+from laminar.shuffle.stored.download import DOWNLOADS_MAX, download
+from laminar.storage.cloud.request_threads import RequestThreads
+from laminar.storage.store_paths import StorePath, checked_store
+from laminar.support.interrupts import WAIT_S, passes_interrupts
+
+PREFETCH_BYTES: Final = NetworkMemory.of(ShuffleConfig()).prefetch_bytes // 2
+"""As much as one read of a node with the default settings."""
+
+
+@passes_interrupts
+def write_shuffle(
+    name: str,
+    rows: Rows,
+    *,
+    store: StorePath,
+    by: Key | None = None,
+    partitions: int | None = None,
+    partition: Placing | None = None,
+    boundaries: pa.RecordBatch | pa.Table | None = None,
+    nulls: Nulls = "at_end",
+    hash: HashName = "laminar",  # noqa: A002
+    schema: pa.Schema | None = None,
+    memory_limit: int | str | BufferPool = "1GiB",
+    spill_dir: SpillFolders = None,
+) -> ShuffleOutput:
+    """Partition one task's ``rows``, write them to ``store``, and return their handle.
+
+    ``store`` is a shared folder, or a URI like ``s3://bucket/folder``. The handle can be read in
+    any process that can reach the store, until it is dropped. The other arguments are those of
+    :meth:`Node.write_shuffle`. Raises :class:`~laminar.errors.StoreError` if the store still fails
+    after retries.
+    """
+    options = WriteOptions(
+        by, partitions, partition, boundaries, nulls, hash, schema, memory_limit, spill_dir
+    )
+    options = options._replace(store=checked_store(store))
+    return write_blocking(_outputs_of(os.getpid()), name, rows, options)
+
+
+def read_shuffle(
+    outputs: ShuffleOutput | Iterable[ShuffleOutput],
+    partitions: Partitions | None = None,
+    *,
+    schema: pa.Schema | None = None,
+    store: StorePath | None = None,
+    timeout_s: float | None = None,
+) -> BlockingShuffleReader:
+    """Read stored ``outputs`` as a ``pyarrow.RecordBatchReader``; see :meth:`Node.read_shuffle`.
+
+    Handles contain no credentials, so pass ``store`` again if its URI has any. The reader raises
+    :class:`~laminar.errors.OutputLostError` for outputs that are dropped or damaged, and
+    :class:`TimeoutError` if it waits ``timeout_s`` for its next rows.
+    """
+    options = ReadOptions.of(outputs, partitions, schema, store)
+    _require_stored(options.outputs, "read_shuffle")
+    return BlockingShuffleReader._of(_StoredScans(options, checked_timeout(timeout_s)))
+
+
+@passes_interrupts
+def drop_shuffle(name: str, *, store: StorePath) -> None:
+    """Delete the outputs of that ``name`` in ``store``, even of killed writers. Idempotent."""
+    delete_shuffle(StoreFolder.of(store, name))
+
+
+@passes_interrupts
+def drop_outputs(
+    outputs: ShuffleOutput | Iterable[ShuffleOutput], *, store: StorePath | None = None
+) -> None:
+    """Delete stored ``outputs``; ``store`` is as in :func:`read_shuffle`. Idempotent."""
+    handles = with_credentials(as_handle_list(outputs), store)
+    _require_stored(handles, "drop_outputs")
+    delete_outputs(handles)
+
+
+def store_statistics() -> StoreStatistics:
+    """The requests of this process's calls of :func:`write_shuffle` and :func:`read_shuffle`."""
+    return _outputs_of(os.getpid()).client.statistics
+
+
+@cache
+def _outputs_of(_pid: int) -> OutputStore:
+    """The writes in progress. A forked process must not repeat the ids of its parent."""
+    return OutputStore(NodeId(""), incarnation=lambda: 0, token=os.urandom(8))
+
+
+def _require_stored(outputs: list[ShuffleOutput], function: str) -> None:
+    for output in outputs:
+        if output._index is None:
+            raise ConfigError(
+                f"{output} is not the handle of a stored output: call {function} of a node, or "
+                "pass a handle that was written with store="
+            )
+
+
+class _StoredScans(Scans):
+    """Reads in the caller's thread, while other threads download the next parts."""
+
+    def __init__(self, options: ReadOptions, timeout_s: float) -> None:
+        super().__init__(options.schema)
+        self._options, self._timeout_s = options, timeout_s
+        self._headers = HeaderCache(4 * PREFETCH_BYTES)
+
+    def _scan(self) -> Iterator[pa.RecordBatch]:
+        outputs = self._options.outputs
+        plan = ReadPlan(outputs, self._options.wanted, PREFETCH_BYTES)
+        concatenator = Concatenator(self.schema)
+        decoder = DeliveryDecoder(self.schema, concatenator, self._headers, lambda _: True)
+        client = _outputs_of(os.getpid()).client
+        downloads: dict[Part, Future[Selection]] = {}
+        threads = RequestThreads(DOWNLOADS_MAX)
+
+        def request(parts: list[Part]) -> None:
+            for part in parts:
+                downloads[part] = threads.submit(download, client, part, self._headers.headers)
+
+        try:
+            while not (plan.done or plan.lost):
+                request(plan.to_request(PREFETCH_BYTES, at_least_one=True))
+                part = next(iter(downloads))
+                plan.resolve(part, self._result(downloads.pop(part)))
+                deliveries = plan.take()
+                request(plan.to_request(PREFETCH_BYTES))
+                for batch in decoder.decode(deliveries, plan.lost):
+                    self._check_open()
+                    yield batch
+            if plan.lost:
+                request(plan.existence_checks())
+                for part, future in downloads.items():
+                    plan.resolve(part, self._result(future))
+                raise output_lost_error(outputs, plan.lost)
+        finally:
+            threads.close(wait=False)
+
+    def _result(self, future: Future[Selection]) -> Selection:
+        deadline = time.monotonic() + self._timeout_s
+        while not wait([future], min(WAIT_S, self._timeout_s)).done:
+            self._check_open()
+            if time.monotonic() >= deadline:
+                raise TimeoutError(
+                    f"a read has waited timeout_s ({self._timeout_s:g} s) for its store: check the "
+                    "network, and repeat the read"
+                )
+        return future.result()
