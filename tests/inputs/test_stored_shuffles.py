@@ -1,9 +1,11 @@
 """Stored shuffle output on MinIO, Azurite and the Google emulator, with each request failing."""
 
 import itertools
+import json
 import multiprocessing
 import pickle
 from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
 from uuid import uuid4
 
 import pyarrow.parquet as pq
@@ -157,3 +159,17 @@ def test_a_job_survives_failing_requests_and_cleans_up(lake, tmp_path):
     assert result.read_all().sort_by("id").to_pylist() == ROWS.to_pylist()
     assert any(request.method == "PUT" for request in lake.relay.requests)
     assert not lake.names("shuffle")
+
+
+def test_the_lifecycle_rule_of_the_guide_covers_only_shuffled_rows(minio, amazon):
+    guide = (Path(__file__).parents[2] / "docs/guides/stored-output.md").read_text()
+    rule = json.loads(guide.partition("```json")[2].partition("```")[0])
+    minio.s3.put_bucket_lifecycle_configuration(Bucket=amazon.bucket, LifecycleConfiguration=rule)
+    write(amazon.uri("shuffle"))
+    amazon.put("shuffle/other.parquet", b"")
+    expires = {
+        name: "Expiration" in minio.s3.head_object(Bucket=amazon.bucket, Key=name)
+        for name in amazon.names("shuffle")
+    }
+    assert expires.pop("shuffle/other.parquet") is False
+    assert set(expires.values()) == {True}
