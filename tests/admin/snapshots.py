@@ -15,6 +15,7 @@ from laminar.shuffle.statistics import (
     ReceiverStatistics,
     RetainedStatistics,
     SenderStatistics,
+    StoreStatistics,
 )
 from laminar.support.gil_statistics import GilStatistics
 from laminar.support.reloading import ReloadStatistics
@@ -81,7 +82,7 @@ FULL = NodeStatistics(
     receiver=ReceiverStatistics(
         {"b": PEER, "c": CONNECTED}, {"version": 71}, 72, ReloadStatistics(73, 74, ""), 202
     ),
-    retained=RetainedStatistics(211, 212, 213, 214, 215, 216),
+    retained=RetainedStatistics(211, 212, 213, 214, 215, 216, StoreStatistics(291, 292, 293, 294)),
     gil=GilStatistics(221, 222, 223),
     bus=BusStatistics({"b": BusPeerStatistics(1, 76, 77, 78)}, {"backpressure": 79}),
     keys=ReloadStatistics(91, 92, None),

@@ -14,6 +14,7 @@ from laminar.shuffle.retained.messages import PartRequest, Reassembler, Request,
 from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
 from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.service import RetainedOutputs
+from laminar.shuffle.retained.writing import begin
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
@@ -104,7 +105,7 @@ async def test_a_request_reaches_only_complete_outputs(tmp_path, monkeypatch):
     async with hostile_peer(tmp_path) as peer:
         dropped = await peer.node.write("t", ROWS, WriteOptions())
         await peer.node.drop_output(dropped)
-        unfinished = peer.node._begin("u", WriteOptions())
+        unfinished = begin(peer.node.store, "u", WriteOptions(), is_sorted=False)
         list(RowWriter(unfinished, WriteOptions().routing(), None, WriteHints()).write(ROWS, None))
         names = peer.output._location.id, b"sixteen-byte.txt", dropped._location.id, unfinished.id
         parts = [PartRequest(name, [(0, 1000)], 0, 2**64 - 1, 2**64 - 1) for name in names]

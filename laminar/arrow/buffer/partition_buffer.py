@@ -86,7 +86,9 @@ def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
         raise ConfigError(
             f"spill_dir must be a folder or a list of folders, got {spill_dir!r}"
         ) from None
-    return folders_of(None) if folders and not local_folders else local_folders
+    if not folders:
+        raise ConfigError("spill_dir is an empty list: name a folder, or omit it")
+    return local_folders or folders_of(None)
 
 
 def check_no_spill_dir(spill_dir: SpillFolders) -> None:
@@ -104,24 +106,21 @@ class BufferPool:
     created in any. Leaving the ``with`` block closes all buffers.
     """
 
+    _has_disk = True
+
     def __init__(self, memory_limit_bytes: int, spill_dir: SpillFolders = None) -> None:
         if memory_limit_bytes < 0:
             raise ConfigError(f"the memory limit must not be negative, got {memory_limit_bytes}")
         self.memory_limit_bytes = memory_limit_bytes
         self.spilled_bytes = 0
         """Bytes that its buffers have written to spill files, including those that are closed."""
-        self._open_area(spill_dir)
+        folders = folders_of(spill_dir) if self._has_disk else ()
+        self._area = SpillArea(folders)
+        self.spill_dir = folders[0] if folders else Path(os.devnull)
+        """The first spill folder."""
         self._lock = RLock()
         """Serialises the use of the disks. It is acquired before the lock of a buffer."""
         self._usage: Usage[PartitionBuffer] = Usage()
-
-    def _open_area(self, spill_dir: SpillFolders) -> None:
-        folders = folders_of(spill_dir)
-        if not folders:
-            raise ConfigError("spill_dir is an empty list: name a folder, or omit it")
-        self._area = SpillArea(folders)
-        self.spill_dir = folders[0]
-        """The first spill folder."""
 
     def __enter__(self) -> Self:
         return self
@@ -158,8 +157,7 @@ class BufferPool:
 class MemoryPool(BufferPool):
     """A pool without a disk. Its writers keep the limit, by exporting their rows."""
 
-    def _open_area(self, spill_dir: SpillFolders) -> None:
-        self._area = SpillArea(())
+    _has_disk = False
 
     def shrink(self, memory_bytes: int) -> None:
         """Do nothing."""
@@ -190,6 +188,7 @@ class PartitionBuffer:
         """Kept while a retained output with dictionaries is written."""
         self._shared_bytes = self._concatenator.grain_bytes
         """The size of the blocks that small partitions share."""
+        self._block_bytes = blocks.BLOCK_BYTES
         self._read_share = 0.0
         """The share of the partitions that a reader takes at once, if that is known."""
         self._lock = RLock()
@@ -408,10 +407,10 @@ class PartitionBuffer:
             for_readers = min(blocks.BLOCK_BYTES // 2, per_read // SHARED_BLOCKS_PER_READ)
             self._shared_bytes = max(self._shared_bytes, wanted, for_readers)
         index, batches = merge_blocks(
-            self._segments, self._concatenator, blocks.BLOCK_BYTES, self._shared_bytes
+            self._segments, self._concatenator, self._block_bytes, self._shared_bytes
         )
         return index, blocks.encode(
-            batches, self._concatenator, blocks.BLOCK_BYTES, self._dictionaries
+            batches, self._concatenator, self._block_bytes, self._dictionaries
         )
 
     # -- reading ---------------------------------------------------------------------------

@@ -55,7 +55,8 @@ class StoredOutput(Output):
 
     def _new_buffer(self, schema: pa.Schema) -> PartitionBuffer:
         buffer = PartitionBuffer(self._buffer_pool, schema, self._usage)
-        # Compressing a smaller block, or requesting it, costs more than its rows do.
+        # Compression has a fixed cost for each block, so blocks are larger than on a node.
+        buffer._block_bytes *= 2
         buffer._shared_bytes = max(buffer._shared_bytes, SHARED_BYTES_MAX)
         return buffer
 

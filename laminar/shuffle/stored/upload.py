@@ -41,6 +41,9 @@ UPLOADS_MAX: Final = 2
 HEADER_SHARE_MAX: Final = 1 / 8
 """A header up to this share of a block is repeated before the block, which spares a request."""
 
+NARROWED_BUFFER_BYTES_MIN: Final = 12 << 10
+"""If a block's buffers are smaller on average, one call of zstd is faster than narrowing each."""
+
 OBJECT_START: Final = b"laminar shuffle %-7d\n" % FORMAT_VERSION
 """The first bytes of each object, for people and tools. Readers have the version in the handle."""
 
@@ -176,5 +179,6 @@ def _compressed(block: Block, widths: list[int]) -> bytes | pa.Buffer:
     data = block.stored(0, block.stored_bytes)
     if data.size > COMPRESSED_BYTES_MAX:
         return data
-    result = compress([data], widths, Level.ZSTD)
+    narrows = data.size >= NARROWED_BUFFER_BYTES_MIN * len(widths)
+    result = compress([data], widths if narrows else (), Level.ZSTD)
     return b"".join(result.buffers) if result.worthwhile else data

@@ -96,12 +96,10 @@ def test_misuse_is_refused(node):
         node.write_shuffle("s", ROWS.slice(0, 0), by="key")
 
 
-def test_a_handle_of_a_newer_release_is_refused(node, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr(handle, "HANDLE_VERSION", 3)
-        pickled = pickle.dumps(node.write_shuffle("s", ROWS, owner=node.id))
-    with pytest.raises(laminar.NewerFormatError, match="version 3"):
-        pickle.loads(pickled)
+def test_a_handle_of_a_newer_release_is_refused(node):
+    rebuild, (_, *state) = node.write_shuffle("s", ROWS, owner=node.id).__reduce__()
+    with pytest.raises(laminar.NewerFormatError, match="version 4"):
+        rebuild(handle.HANDLE_VERSION + 1, *state)
 
 
 @pytest.mark.parametrize("nested", [False, True])
