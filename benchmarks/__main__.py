@@ -24,6 +24,7 @@ ISOLATED = (
     "objects",
     "batch.random_shuffle",
     "fabric.join",
+    "fabric.stored",
     "inputs.latency",
     "inputs.pruning",
     "inputs.tables",

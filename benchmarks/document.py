@@ -47,6 +47,7 @@ TOPICS = {
     },
     Topic("shuffle", "Shuffles for engines"): {
         "fabric.retained": "Retained output",
+        "fabric.stored": "Stored output",
         "fabric.join": "Joins in Dask and Ray tasks",
         "fabric.peers": "Many peers",
         "fabric.memory": "Network memory",

@@ -28,7 +28,7 @@ SAMPLED_PARTITIONS = 1024
 KEY_BITS = 32
 
 
-class _Tasks:
+class Tasks:
     """The rows of the writing tasks, which differ in a random key. Making them is not timed."""
 
     def __init__(self, source: str, task_bytes: int, partitions: int) -> None:
@@ -53,7 +53,7 @@ class _Tasks:
         return batch["key"].to_numpy() * self._partitions >> KEY_BITS
 
 
-def _check(rows: pa.Table, expected: list[int]) -> None:
+def check(rows: pa.Table, expected: list[int]) -> None:
     found = [len(rows), sum(int(chunk.to_numpy().sum()) for chunk in rows["key"].chunks)]
     if found != expected:
         raise AssertionError(f"a partition has the count and sum {found}, not {expected}")
@@ -73,7 +73,7 @@ def hold(
     link: Link, *, key: str, scratch: str, outputs: int, partitions: int, merges: bool, **rows: Any
 ) -> None:
     """Write and merge the outputs, report their cost and their handles, and serve them."""
-    tasks, handles, writing_s = _Tasks(partitions=partitions, **rows), [], 0.0
+    tasks, handles, writing_s = Tasks(partitions=partitions, **rows), [], 0.0
     storage = {"memory_limit": MEMORY_LIMIT, "spill_dir": scratch}
     with _node("holder", key) as node:
         for _ in range(outputs):
@@ -109,7 +109,7 @@ def read(link: Link, *, key: str, pid: int) -> None:
         node.read_shuffle(handles, 1).read_all()["key"].to_numpy()  # connects, and imports
         started, calls = time.process_time() + cpu_seconds(pid), _read_calls(pid)
         for partition, totals in held["expected"]:
-            _check(node.read_shuffle(handles, partition).read_all(), totals)
+            check(node.read_shuffle(handles, partition).read_all(), totals)
         seconds = time.process_time() + cpu_seconds(pid) - started
         gib = held["sample_gib"]
         link.report(reading=seconds / gib, calls=(_read_calls(pid) - calls) / gib)
@@ -117,7 +117,7 @@ def read(link: Link, *, key: str, pid: int) -> None:
 
 def plain_loop(link: Link, *, scratch: str, **rows: Any) -> None:
     """Report the CPU seconds per GiB of writing and of reading."""
-    tasks, writing_s = _Tasks(partitions=PLAIN_PARTITIONS, **rows), 0.0
+    tasks, writing_s = Tasks(partitions=PLAIN_PARTITIONS, **rows), 0.0
     blocks: list[list[tuple[int, int, int]]] = [[] for _ in range(PLAIN_PARTITIONS)]
     with TemporaryFile(dir=scratch, buffering=0) as file:
         for _ in range(PLAIN_OUTPUTS):
@@ -157,5 +157,5 @@ def _transfer(descriptor: int, blocks: list[Any], schema: pa.Schema, totals: lis
     ):
         served = thread.submit(serve)
         for own, expected in zip(blocks, totals, strict=True):
-            _check(pa.Table.from_batches([receive(*block[1:]) for block in own]), expected)
+            check(pa.Table.from_batches([receive(*block[1:]) for block in own]), expected)
         served.result()
