@@ -22,7 +22,7 @@ from laminar.errors import (
     PartitionerMismatchError,
     RemoteError,
 )
-from laminar.model import CheckpointBarrier, CheckpointId, NodeId, node_id
+from laminar.model import CheckpointBarrier, CheckpointId, NodeId
 from laminar.partition.fingerprint import Agreement, Fingerprint
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.shuffle.aligner import Aligned, BarrierAligner
@@ -33,21 +33,16 @@ from laminar.shuffle.exchange.input_monitor import InputMonitor
 from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.exchange.outbound_losses import OutboundLosses
 from laminar.shuffle.exchange.output import ExchangeOutput
-from laminar.shuffle.exchange.overtaking import overtake
 from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.items import Item
 from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
-from laminar.shuffle.network_memory import UNLIMITED
 from laminar.shuffle.outbound.unsent_parts import UnsentParts
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
-from laminar.wire.messages import (
-    Barrier,
-    Watermark,
-)
+from laminar.wire.messages import Barrier, Watermark
 
 
 class Exchange:
@@ -248,14 +243,7 @@ class Exchange:
             raise
 
     def _check_reruns(self) -> None:
-        """Raise if an input that waits for nothing from here has restarted and sends again."""
-        nodes, inputs = set(self._partitioner.nodes), self._aligner.inputs
-        if len(nodes) == 1:
-            return  # no other node can have the rows of another run
-        queued = self._input.queued_incarnations()
-        for peer in sorted(inputs - nodes if self._sender.local_id in inputs else inputs):
-            newest = max(queued.get(peer, 0), self._input_incarnation(peer))
-            self._completeness.check_rerun(peer, newest)
+        self._input.check_reruns(self._input_incarnation)
 
     def _check_open(self) -> None:
         """Raise if the exchange is closed, or a new fingerprint of a peer fails it."""
@@ -350,20 +338,11 @@ class Exchange:
         concurrently with iteration: it waits until all inputs have sent the barrier. Returns
         ``None`` if the barrier aligns normally or the checkpoint is finished.
         """
-        number = CheckpointId(checkpoint_id)
-        config = self._sender.config
-        share = (config.network_budget_bytes or UNLIMITED) // max(1, len(self._aligner.inputs))
-        early_bytes = min(config.window_bytes, share)
         with suppress(ClosedError):  # a closed exchange needs no barrier
             while not self.closed:
-                while not self._inbox.empty:
-                    self._input.fetch()
-                now = anyio.current_time()
-                overtaken = overtake(self._aligner, number, config.piece_bytes, early_bytes, now)
+                overtaken = self._input.overtake(CheckpointId(checkpoint_id), self._sender.config)
                 if overtaken is not None:
                     events, batches = overtaken
-                    self._input.events += events
-                    self._inbox.wake()
                     return batches if events else None
                 await self._inbox.wait()
         return None
@@ -380,7 +359,7 @@ class Exchange:
         are then ignored, including their loss, and are sent nothing. Raises
         :class:`~laminar.errors.ConfigError` for the local node or one outside the exchange.
         """
-        node = self._check_remote(peer)
+        node = self._roles.check_remote(peer, self.channel)
         self._sender.peer_restarted(node, incarnation)
         self._output.readmit(node)
         self._completeness.waived.add(node)
@@ -400,26 +379,12 @@ class Exchange:
         and blocked sends resume. Raises :class:`~laminar.errors.ConfigError` as :meth:`readmit`
         does.
         """
-        node = self._check_remote(peer)
+        node = self._roles.check_remote(peer, self.channel)
         self._output.dismiss(node)
         self._completeness.waived.add(node)
         self._monitor.ignore(node)
-        if self._roles.sends_nothing_here(node):
-            return
-        events, refused = self._aligner.dismiss(node, anyio.current_time())
-        self._input.events += events
-        for item in refused:
-            self._input.refuse(item)
-        self._inbox.expected.pop(node, None)
-        self._inbox.wake()
-
-    def _check_remote(self, peer: str) -> NodeId:
-        node = node_id(peer)
-        if node == self._sender.local_id:
-            raise ConfigError(
-                f"{node} is the local node, which cannot leave or rejoin {self.channel!r}"
-            )
-        return node
+        if not self._roles.sends_nothing_here(node):
+            self._input.dismiss(node)
 
     def statistics(self) -> AlignmentStatistics:
         """Return a snapshot of the inputs and their alignment."""

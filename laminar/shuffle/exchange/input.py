@@ -10,20 +10,23 @@ from functools import partial
 import anyio
 
 from laminar.arrow.known_schema import SchemaWatch
+from laminar.config import ShuffleConfig
 from laminar.errors import (
     ConfigError,
     PeerLostError,
     ProtocolError,
     RemoteError,
 )
-from laminar.model import NodeId
+from laminar.model import CheckpointId, NodeId
 from laminar.partition.fingerprint import Fingerprint
 from laminar.shuffle.aligner import Aligned, BarrierAligner
 from laminar.shuffle.exchange.completeness import Completeness
 from laminar.shuffle.exchange.outbound_losses import OutboundLosses
+from laminar.shuffle.exchange.overtaking import Overtaken, overtake
 from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Gone, Item, label, origin_of
+from laminar.shuffle.network_memory import UNLIMITED
 from laminar.wire.messages import (
     Close,
     Data,
@@ -59,7 +62,17 @@ class ExchangeInput:
             partial(SchemaWatch, channel, "announce")
         )
 
-    def queued_incarnations(self) -> dict[NodeId, int]:
+    def check_reruns(self, input_incarnation: Callable[[NodeId], int]) -> None:
+        """Raise if an input that waits for nothing from here has restarted and sends again."""
+        nodes, inputs = self._roles.destinations, self._aligner.inputs
+        if len(nodes) == 1:
+            return  # no other node can have the rows of another run
+        queued = self._queued_incarnations()
+        for peer in sorted(inputs - nodes if self._roles.is_input else inputs):
+            newest = max(queued.get(peer, 0), input_incarnation(peer))
+            self._completeness.check_rerun(peer, newest)
+
+    def _queued_incarnations(self) -> dict[NodeId, int]:
         """The newest incarnation of each peer that has unconsumed frames here."""
         newest: dict[NodeId, int] = {}
         for origin in filter(None, map(origin_of, self._inbox._items())):
@@ -92,6 +105,28 @@ class ExchangeInput:
         sent = self.refuse(item) or (isinstance(item, Gone) and item.dropped)
         if sent and about.peer not in self._aligner.inputs and not self._stranger_reported:
             raise self._stranger_error(about.peer)
+
+    def overtake(self, checkpoint: CheckpointId, config: ShuffleConfig) -> Overtaken | None:
+        """Queue the barrier of ``checkpoint`` as an event; ``None`` until all inputs sent it."""
+        share = (config.network_budget_bytes or UNLIMITED) // max(1, len(self._aligner.inputs))
+        early_bytes = min(config.window_bytes, share)
+        while not self._inbox.empty:
+            self.fetch()
+        now = anyio.current_time()
+        overtaken = overtake(self._aligner, checkpoint, config.piece_bytes, early_bytes, now)
+        if overtaken is not None:
+            self.events += overtaken[0]
+            self._inbox.wake()
+        return overtaken
+
+    def dismiss(self, peer: NodeId) -> None:
+        """Stop waiting for the input ``peer``, and discard its queued items."""
+        events, refused = self._aligner.dismiss(peer, anyio.current_time())
+        self.events += events
+        for item in refused:
+            self.refuse(item)
+        self._inbox.expected.pop(peer, None)
+        self._inbox.wake()
 
     def check_strangers(self) -> None:
         """Raise, once, if rows are queued from a node that this one does not receive from."""

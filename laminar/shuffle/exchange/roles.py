@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
+from laminar.errors import ConfigError
 from laminar.model import NodeId, node_id
 from laminar.partition.fingerprint import Fingerprint
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
@@ -50,6 +51,13 @@ class Roles:
         if peer == self._local and self._copies and not has_read:
             return False  # its own copy of a broadcast, which a node that never reads may ignore
         return not (self._receives or has_read) or peer not in self.inputs
+
+    def check_remote(self, peer: str, channel: str) -> NodeId:
+        """Return the id of ``peer``, which is to leave or rejoin; refuse the local node."""
+        node = node_id(peer)
+        if node == self._local:
+            raise ConfigError(f"{node} is the local node, which cannot leave or rejoin {channel!r}")
+        return node
 
     def sends_nothing_here(self, peer: NodeId) -> bool:
         """Whether ``peer`` takes part in the exchange, but not as an input of this node."""
