@@ -113,6 +113,12 @@ class BlockingExchange(BlockingIterator[Aligned]):
         with self._failing():
             self._thread.call(within, limit_s, self._consumers, self._exchange.watermark, timestamp)
 
+    def idle(self, *, timeout_s: float | None = None) -> None:
+        """See :meth:`Exchange.idle`."""
+        limit_s = checked_timeout(timeout_s, self._timeout_s)
+        with self._failing():
+            self._thread.call(within, limit_s, self._consumers, self._exchange.idle)
+
     def barrier(self, barrier: CheckpointBarrier, *, timeout_s: float | None = None) -> None:
         """See :meth:`Exchange.barrier`; an invalid one fails the exchange."""
         limit_s = checked_timeout(timeout_s, self._timeout_s)

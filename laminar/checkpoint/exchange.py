@@ -115,6 +115,10 @@ class JobExchange:
         """See :meth:`laminar.Exchange.watermark`."""
         await self._exchange.watermark(timestamp)
 
+    async def idle(self) -> None:
+        """See :meth:`laminar.Exchange.idle`."""
+        await self._exchange.idle()
+
     async def barrier(self, message: Barrier) -> None:
         """Forward a barrier from an upstream exchange, after all rows sent so far."""
         await self._exchange.barrier(message.barrier)
@@ -182,8 +186,8 @@ class Source:
     """One node's input to an exchange; created by :meth:`JobExchange.source`.
 
     Barriers are injected between calls of :meth:`send`, and while the source is idle. Leaving the
-    block waits until all sources of the job have been read, and for the last checkpoint's barrier,
-    after which the exchange ends.
+    block makes the source :meth:`idle`. It then waits until all sources of the job have been read,
+    and for the last checkpoint's barrier, after which the exchange ends.
     """
 
     def __init__(
@@ -198,6 +202,8 @@ class Source:
         self._torn = False
         """Whether a batch has been sent to only some of its nodes."""
         self._ended = anyio.Event()
+        self._idles_at_end = participant.finishes
+        """Otherwise the next run continues this source, whose rows must not be late then."""
 
     async def __aenter__(self) -> Self:
         self._participant.open_source(self._exchange.name, self._inject)
@@ -210,6 +216,8 @@ class Source:
         traceback: TracebackType | None,
     ) -> None:
         if exc_type is None:
+            if self._idles_at_end:
+                await self.idle()
             self._participant.close_source(self._exchange.name)
             await self._ended.wait()
 
@@ -244,6 +252,12 @@ class Source:
         """See :meth:`laminar.Exchange.watermark`."""
         async with self._turn:
             await self._exchange.watermark(timestamp)
+
+    async def idle(self) -> None:
+        """Declare the source idle on all its exchanges; see :meth:`laminar.Exchange.idle`."""
+        async with self._turn:
+            for exchange in self._all:
+                await exchange.idle()
 
     def _check_whole(self) -> None:
         if self._torn:

@@ -260,7 +260,13 @@ class Job:
             async with anyio.create_task_group() as tasks:
                 left = _share(generation, checkpoint, self._node.id)
                 participant = ParticipantDriver(
-                    self._node.id, epoch, self._store, tasks, left, self._report
+                    self._node.id,
+                    epoch,
+                    self._store,
+                    tasks,
+                    left,
+                    self._report,
+                    finishes=self._config.finishes,
                 )
                 self._participant, self._scope = participant, tasks.cancel_scope
                 self._report()

@@ -35,8 +35,12 @@ class ParticipantDriver:
         tasks: TaskGroup,
         transactions: Mapping[str, Sequence[Json]],
         changed: Callable[[], None],
+        *,
+        finishes: bool = True,
     ) -> None:
         """``changed`` is called when there is something new to report."""
+        self.finishes = finishes
+        """See :attr:`~laminar.JobConfig.finishes`."""
         self.node = node
         self.epoch = epoch
         self.sinks: dict[str, Commit] = {}

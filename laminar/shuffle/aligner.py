@@ -22,6 +22,7 @@ from laminar.wire.messages import (
     ChannelMessage,
     Data,
     End,
+    Idle,
     SchemaChanged,
     Watermark,
 )
@@ -93,7 +94,8 @@ class BarrierAligner(Generic[Item]):
     Each input is processed in order. One that has delivered the current barrier is *blocked* until
     all live inputs have. The barrier is then emitted once, with the epoch and flags of the first
     copy. An ended input counts as having delivered every barrier. The watermark is the minimum over
-    the live inputs and never regresses.
+    the live inputs that are not idle, and never regresses. While all are idle, it is the highest
+    watermark that any input has sent.
 
     An input that skips a checkpoint causes :class:`Superseded`. Finished checkpoints are never
     reopened. Dropped items are counted as ``duplicate`` or ``late`` (finished checkpoint),
@@ -119,6 +121,13 @@ class BarrierAligner(Generic[Item]):
         self._aborted: set[CheckpointId] = set()
         """Aborted checkpoints newer than ``_over``."""
         self._watermark: int | None = None
+        self._departed_watermarks: dict[NodeId, int] = {}
+        """The last watermark of each input that has left."""
+        self.idle_inputs: set[NodeId] = set()
+        self.reports_idle = False
+        """Whether to emit ``Idle`` when all live inputs are idle."""
+        self.ends_advance = True
+        """Whether the watermark can advance because an input has ended."""
         self._longest_wait_s = 0.0
         self._counts: Counter[str] = Counter()
         self._drops: Counter[str] = Counter()
@@ -204,11 +213,17 @@ class BarrierAligner(Generic[Item]):
     def process(self, peer: NodeId, message: ChannelMessage, now: float) -> list[Aligned]:
         """Process ``message`` from ``peer`` at ``now`` (seconds), and return what to emit."""
         if isinstance(message, Data):
+            self.idle_inputs.discard(peer)
             return [(peer, message)]
         source = self._live[peer]
         if isinstance(message, Barrier):
             return self._deliver(source, message, now)
         if isinstance(message, Watermark):
+            if type(message) is Idle:
+                self.idle_inputs.add(peer)
+                return self._advance()
+            if self.idle_inputs:
+                self.idle_inputs.discard(peer)
             if source.watermark is None or message.timestamp > source.watermark:
                 source.watermark = message.timestamp
             return self._advance()
@@ -224,13 +239,16 @@ class BarrierAligner(Generic[Item]):
             return []
         self._drop(source)
         self._runnable.pop(peer, None)
+        self.idle_inputs.discard(peer)
+        if source.watermark is not None:
+            self._departed_watermarks[peer] = source.watermark
         self._blocked -= source.blocked
         if not self._live:
             if self._current is not None:
                 self._pass(self._current.barrier.checkpoint_id)
             self._close(now)
             return []
-        return self._advance() + self._complete(now)
+        return (self._advance() if self.ends_advance else []) + self._complete(now)
 
     def _drop(self, source: _Input[Item] | None) -> None:
         if source is not None and source.held:
@@ -412,8 +430,13 @@ class BarrierAligner(Generic[Item]):
 
     def _advance(self) -> list[Aligned]:
         """Emit the watermark if it has advanced."""
+        inputs: Iterable[_Input[Item]] = self._live.values()
+        if self.idle_inputs:
+            inputs = [source for source in inputs if source.peer not in self.idle_inputs]
+            if not inputs:
+                return self._advance_all_idle()
         lowest: int | None = None
-        for source in self._live.values():
+        for source in inputs:
             mark = source.watermark
             if mark is None or (self._watermark is not None and mark <= self._watermark):
                 return []
@@ -422,3 +445,15 @@ class BarrierAligner(Generic[Item]):
             return []
         self._watermark = lowest
         return [(None, Watermark(lowest, self._channel))]
+
+    def _advance_all_idle(self) -> list[Aligned]:
+        """Emit the highest watermark, which is the same in whichever order inputs became idle."""
+        marks = [source.watermark for source in self._live.values() if source.watermark is not None]
+        highest = max([*marks, *self._departed_watermarks.values()], default=None)
+        events: list[Aligned] = []
+        if highest is not None and (self._watermark is None or highest > self._watermark):
+            self._watermark = highest
+            events.append((None, Watermark(highest, self._channel)))
+        if self.reports_idle:
+            events.append((None, Idle(self._channel)))
+        return events

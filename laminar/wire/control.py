@@ -221,14 +221,14 @@ def decode_barrier(body: bytes) -> tuple[CheckpointBarrier, int]:
     return CheckpointBarrier(CheckpointId(found.id), Epoch(found.epoch), flags), found.last
 
 
-def encode_watermark(timestamp: int, channel: int, sequence: int) -> bytes:
+def encode_watermark(timestamp: int, channel: int, sequence: int, flags: int = 0) -> bytes:
     """A whole WATERMARK frame, in one step because there may be very many of them.
 
     Raises :class:`~laminar.errors.ConfigError` when it is not a signed 64-bit integer.
     """
     try:
         return _WATERMARK_FRAME.pack(
-            TIMESTAMP.size, Kind.WATERMARK, 0, channel, sequence, timestamp
+            TIMESTAMP.size, Kind.WATERMARK, flags, channel, sequence, timestamp
         )
     except struct.error as error:
         raise ConfigError(f"a watermark must be a signed 64-bit integer: {timestamp!r}") from error

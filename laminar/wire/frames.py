@@ -90,7 +90,7 @@ SEQUENCED_MAX: Final = 15
 
 
 class Flag:
-    """Bits of a DATA frame's header."""
+    """Bits of a frame's header. The first three are those of DATA frames."""
 
     VNODE: Final = 1
     """The body starts with the deprecated ``Data.vnode``."""
@@ -98,6 +98,8 @@ class Flag:
     """The body starts a new Arrow IPC stream: it begins with the schema."""
     COMPRESSED: Final = 4
     """The body is compressed; see ``docs/design/compression.md``."""
+    IDLE: Final = 8
+    """On a WATERMARK: the sender is idle. Releases before 0.7.0 ignore the flag."""
 
 
 Body: TypeAlias = bytes | pa.Buffer

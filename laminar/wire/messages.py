@@ -80,6 +80,18 @@ class Watermark:
     channel: str = DEFAULT_CHANNEL
 
 
+class Idle(Watermark):
+    """The sender does not hold back an exchange's watermark until it sends rows or a watermark.
+
+    The timestamp is the lowest one, so the message is also true as a plain watermark.
+    """
+
+    __slots__ = ()
+
+    def __init__(self, channel: str = DEFAULT_CHANNEL) -> None:
+        super().__init__(-(2**63), channel)
+
+
 @dataclass(slots=True, unsafe_hash=True)
 class End:
     """End-of-stream: the last message on the channel."""

@@ -42,7 +42,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
-from laminar.wire.messages import Barrier, Watermark
+from laminar.wire.messages import Barrier, Idle, Watermark
 
 
 class Exchange:
@@ -302,6 +302,10 @@ class Exchange:
     async def watermark(self, timestamp: int) -> None:
         """Tell every node that this one will send no row older than ``timestamp``."""
         await self._output.broadcast(Watermark(timestamp, self.channel))
+
+    async def idle(self) -> None:
+        """Stop holding back the watermark, until this node next sends rows or a watermark."""
+        await self._output.broadcast(Idle(self.channel))
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` to every node, after all rows sent so far."""

@@ -26,6 +26,7 @@ from laminar.wire.messages import (
     Data,
     End,
     EndSummary,
+    Idle,
     SchemaChanged,
     Watermark,
 )
@@ -188,7 +189,8 @@ class InboundChannel:
             self.rows += data.batch.num_rows
             return data
         if kind == Kind.WATERMARK:
-            return Watermark(control.decode_timestamp(frame.body_bytes()), self.name)
+            timestamp = control.decode_timestamp(frame.body_bytes())
+            return Idle(self.name) if flags & Flag.IDLE else Watermark(timestamp, self.name)
         if kind == Kind.BARRIER:
             barrier, last = control.decode_barrier(frame.body_bytes())
             if last != sequence - 1:

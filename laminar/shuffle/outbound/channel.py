@@ -37,7 +37,7 @@ from laminar.shuffle.window import SendBuffer, SendWindow
 from laminar.wire import control
 from laminar.wire.channel_name import INTERNAL_CHANNELS
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
-from laminar.wire.messages import Barrier, End, EndSummary, Watermark
+from laminar.wire.messages import Barrier, End, EndSummary, Idle, Watermark
 
 BATCH_OVERHEAD_BYTES = 128
 """Overhead charged per pending batch, so that empty batches are bounded too."""
@@ -341,7 +341,8 @@ class OutboundChannel:
         window = self.window
         sequence = window.next_sequence
         if isinstance(message, Watermark):
-            frame = control.encode_watermark(message.timestamp, self.number, sequence)
+            flags = Flag.IDLE if type(message) is Idle else 0
+            frame = control.encode_watermark(message.timestamp, self.number, sequence, flags)
         elif isinstance(message, Barrier):
             body = control.encode_barrier(message.barrier, sequence - 1)
             frame = encode_frame(Kind.BARRIER, body, channel=self.number, sequence=sequence)
