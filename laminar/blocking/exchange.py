@@ -53,7 +53,8 @@ class BlockingExchange(BlockingIterator[Aligned]):
 
     def __exit__(self, *exception: Any) -> None:
         if self._is_node_open():
-            self._thread.call(self._exchange.__aexit__, *exception)
+            inputs = f"the end of the inputs of exchange {self.name!r}"  # after stop_receiving
+            self._thread.call(within, self._timeout_s, inputs, self._exchange.__aexit__, *exception)
             if exception[0] is None:
                 self._raise_prefetched_error()
 
@@ -97,8 +98,27 @@ class BlockingExchange(BlockingIterator[Aligned]):
             unsent = call(exchange._begin_send)
             for batch in self._read(data):
                 call(within, limit_s, self._consumers, exchange._send_batch, batch, unsent)
+                if not exchange.needs_rows:
+                    break
             if unsent.failures:
                 call(exchange._finish_send, unsent)
+
+    @property
+    def needs_rows(self) -> bool:
+        """See :attr:`Exchange.needs_rows`."""
+        return self._exchange.needs_rows
+
+    def stop_receiving(self) -> None:
+        """See :meth:`Exchange.stop_receiving`. The exit waits up to the exchange's timeout."""
+        self._thread.call(self._stop_receiving)
+
+    def _stop_receiving(self) -> None:
+        self._exchange.stop_receiving()
+        prefetched = self._ahead.copy()
+        self._ahead.clear()
+        for item in prefetched:
+            if isinstance(item, Exception) and not isinstance(item, StopIteration):
+                self._exchange.fail(item)  # as if it had arrived after this call
 
     def _read(self, data: ArrowData) -> Iterator[pa.RecordBatch]:
         try:

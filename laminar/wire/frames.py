@@ -100,6 +100,8 @@ class Flag:
     """The body is compressed; see ``docs/design/compression.md``."""
     IDLE: Final = 8
     """On a WATERMARK: the sender is idle. Releases before 0.7.0 ignore the flag."""
+    NO_ROWS: Final = 16
+    """On a CREDIT: the consumer needs no more rows. Releases before 0.7.0 ignore the flag."""
 
 
 Body: TypeAlias = bytes | pa.Buffer

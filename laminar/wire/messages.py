@@ -187,13 +187,15 @@ class Welcome(
     """What a channel may have in flight without a grant; 0 if it needs no grants."""
 
 
-class EndSummary(Struct, frozen=True, rename={"input_incarnation": "input"}):
+class EndSummary(Struct, frozen=True, omit_defaults=True, rename={"input_incarnation": "input"}):
     """The body of an exchange's END frame."""
 
     rows: Unsigned
     """The rows that were sent on the channel."""
     input_incarnation: Unsigned
     """The incarnation of the receiving node from which the sending one has input; 0 for none."""
+    partial: bool = False
+    """Whether the sender omitted rows, because the receiving node had stopped receiving."""
 
 
 ChannelMessage: TypeAlias = Data | Barrier | Watermark | End

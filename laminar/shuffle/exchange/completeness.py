@@ -37,7 +37,7 @@ class Completeness:
             return None
         return 0 if node in self.reported else self.ended.get(node) or input_incarnation(node)
 
-    def check_end(self, inbound: InboundChannel) -> None:
+    def check_end(self, inbound: InboundChannel, *, is_stopped: bool) -> None:
         """Compare the end of an input with what was received; raises ``PeerRestartedError``."""
         peer, summary = inbound.session.peer, inbound.summary
         self.ended[peer] = inbound.session.incarnation
@@ -45,6 +45,8 @@ class Completeness:
             return
         if summary.rows != inbound.rows:
             found = f"peer {peer} sent {summary.rows:,} rows, of which {inbound.rows:,} are here"
+        elif summary.partial and not is_stopped:
+            found = f"peer {peer} omitted rows, because this node had stopped receiving"
         elif 0 < summary.input_incarnation < self._incarnation:
             found = f"peer {peer} has rows of an earlier incarnation of this node"
         else:

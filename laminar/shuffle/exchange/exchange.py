@@ -141,6 +141,8 @@ class Exchange:
         if is_inherited(self):
             return
         try:
+            if exc_type is None and self._inbox.is_stopped:
+                await self._finish_draining()
             if exc_type is None:
                 self._check_strangers()
             if exc_type is None and not self.closed and self._aligner.done:
@@ -276,7 +278,14 @@ class Exchange:
         unsent = self._begin_send()
         for batch in batches_to_send(data):
             await self._send_batch(batch, unsent)
+            if self._output.stopped and not self.needs_rows:
+                break
         self._finish_send(unsent)
+
+    @property
+    def needs_rows(self) -> bool:
+        """False once all consumers have called :meth:`stop_receiving`; then call :meth:`end`."""
+        return not self._roles.destinations <= self._output.stopped
 
     # The steps of send(). The blocking API reads its input between them, off the event loop.
 
@@ -326,6 +335,40 @@ class Exchange:
         return session.incarnation if session and self.channel in session.channels else 0
 
     # -- receiving -----------------------------------------------------------------------
+
+    def stop_receiving(self) -> None:
+        """End this node's iteration, and let the senders omit its rows. Idempotent.
+
+        The other consumers continue, and this node can still send. Leaving the ``async with`` block
+        waits until all inputs have ended. An error in the meantime fails the exchange.
+        """
+        if self._inbox.is_stopped:
+            return
+        self._check_open()
+        self._inbox.is_stopped = True
+        self._inbox.wake()
+        self._output.stopped.add(self._sender.local_id)
+        for session in self._receiver._peers.sessions.values():
+            if (channel := session.channels.get(self.channel)) is not None:
+                session.schedule_reply(channel)
+        self._receiver._start_task(self._drain)
+
+    async def _drain(self) -> None:
+        """Discard messages until all inputs have ended, so that no sender waits for credit."""
+        try:
+            while True:
+                await self.__anext__(_drains=True)
+        except StopAsyncIteration:
+            return
+        except Exception as error:  # noqa: BLE001 - the exit and later calls raise it
+            self.fail(error)
+
+    async def _finish_draining(self) -> None:
+        # If this node has not ended its own output, the inputs never end, and the exit aborts.
+        if not (self._roles.is_input and self._output.may_send_to(self._sender.local_id)):
+            await self._drain()
+        if self._output.failure is not None:
+            raise self._output.failure
 
     def abort(self, checkpoint_id: int) -> None:
         """Stop aligning ``checkpoint_id`` at this node; its barriers are dropped from now on.
@@ -397,7 +440,7 @@ class Exchange:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Aligned:
+    async def __anext__(self, *, _drains: bool = False) -> Aligned:
         """Return the next aligned message; iteration stops when no input is left.
 
         Each input yields ``(peer, Data)`` and ``(peer, End)``. ``(None, Barrier)`` is emitted once
@@ -425,6 +468,8 @@ class Exchange:
             while self._inbox.needs_prefetch():
                 await self._inbox.prefetch()
             self._check_open()
+            if self._inbox.is_stopped and not _drains:
+                raise StopAsyncIteration
             try:
                 if (event := self._input.next_event()) is not None:
                     return event

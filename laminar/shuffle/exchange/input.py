@@ -186,7 +186,7 @@ class ExchangeInput:
                 )
             if origin and type(message) is End:
                 self._roles.observe(peer, origin.fingerprint or {})
-                self._completeness.check_end(origin)
+                self._completeness.check_end(origin, is_stopped=self._inbox.is_stopped)
         except RemoteError:
             self._completeness.reported.add(peer)
             self._losses.input_failed(peer)

@@ -70,6 +70,8 @@ class ExchangeOutput:
         self._slice = TimeSlice()
         self._dismissed: set[NodeId] = set()
         """Nodes to which nothing is sent."""
+        self.stopped: set[NodeId] = set()
+        """Destinations that have stopped receiving: they get everything but rows."""
         self._unopened = dict.fromkeys(n for n in self._nodes if n != sender.local_id)
         """Nodes to which the channel is not yet open, in a fixed order."""
         self._without_schema = set(self._nodes)
@@ -160,6 +162,8 @@ class ExchangeOutput:
         """
         split = self._partitioner.split(batch) if split is None else split
         parts = [(self._nodes[index], part) for index, part in split]
+        if self.stopped:
+            parts = [(node, part) for node, part in parts if node not in self.stopped]
         if unsent.begun:
             parts = self._detached(batch, parts)
         self._schemas.changed(batch.schema)
@@ -309,7 +313,7 @@ class ExchangeOutput:
         """Open the channel to ``node``, and describe the partitioner to it."""
         await self._sender.open_channel(node, self.channel)
         if (channel := self._sender._channel(node, self.channel)) is not None:
-            channel.bound = self.bound
+            channel.bound, channel.stopped_consumers = self.bound, self.stopped
         self._describe_to(node)
 
     def _describe_to(self, node: NodeId) -> None:
@@ -321,3 +325,4 @@ class ExchangeOutput:
         if node in self._nodes:
             self._unopened[node] = None
             self._without_schema.add(node)
+            self.stopped.discard(node)

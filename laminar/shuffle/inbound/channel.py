@@ -51,6 +51,9 @@ class Session(Protocol):
 class Mailbox(Protocol):
     """Where a channel puts its frames, in order; the driver's inbox."""
 
+    is_stopped: bool
+    """Whether the consumer needs no more rows."""
+
     def put(self, channel: InboundChannel, frame: Frame) -> None:
         """Keep ``frame`` until the user takes it."""
 
@@ -149,6 +152,11 @@ class InboundChannel:
     def expects_data(self) -> bool:
         """Whether the current connection may bring more frames to keep."""
         return self.connected_at is not None and self.mailbox is not None and not self.ended
+
+    @property
+    def credit_flags(self) -> int:
+        """The flags of this channel's CREDIT frames."""
+        return Flag.NO_ROWS if self.mailbox is not None and self.mailbox.is_stopped else 0
 
     def close(self, reason: str, *, failed: bool = False) -> None:
         """Discard buffered and future frames, and notify the peer unless all were delivered."""

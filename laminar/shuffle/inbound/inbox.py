@@ -62,6 +62,8 @@ class Inbox:
         """The roles of the exchange that consumes this inbox."""
         self.has_read = False
         """Whether the consumer has taken a frame, waited for one, or reached the end."""
+        self.is_stopped = False
+        """Whether the consumer has stopped receiving, so that the exchange discards all rows."""
         self._budget = budget
         self._queue: deque[Queued] = deque()
         self._arrival: anyio.Event | None = None

@@ -271,7 +271,8 @@ class InboundSession:
         channel.connected_at = channel.bytes
         if channel.exchange_closed:
             self.report_loss(name, EXCHANGE_CLOSED)
-        if channel.closed or channel.window.unreported:  # consumed between the welcome and now
+        # Frames may have been consumed since the welcome, which has no flags either.
+        if channel.closed or channel.window.unreported or channel.credit_flags:
             self.schedule_credit(channel)
 
     def _new_channel(self, name: str, consumed: int) -> InboundChannel:
@@ -380,8 +381,10 @@ class InboundSession:
             if channel.name not in self.credit_due:
                 continue
             if not channel.closed:
-                sequence = channel.window.report()
-                replies.append(encode_frame(Kind.CREDIT, channel=number, sequence=sequence))
+                sequence, flags = channel.window.report(), channel.credit_flags
+                replies.append(
+                    encode_frame(Kind.CREDIT, flags=flags, channel=number, sequence=sequence)
+                )
                 granted = channel.granted - (channel.connected_at or 0)
                 if channel.grant_due and granted > 0:
                     replies.append(encode_frame(Kind.GRANT, channel=number, sequence=granted))

@@ -28,6 +28,7 @@ from laminar.arrow.known_schema import KnownSchema, SchemaWatch
 from laminar.arrow.unifying import concat
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelEndedError, LaminarError
+from laminar.model import NodeId
 from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.broadcast import Position, SharedPiece
 from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget, has_slices
@@ -54,6 +55,10 @@ _RecordBatch = pa.RecordBatch
 
 class OutboundChannel:
     """One channel's coalescing buffer and send window."""
+
+    stopped_consumers: set[NodeId] | None = None
+    """The nodes that need no more rows. An exchange shares this set among its channels."""
+    _is_partial = False
 
     def __init__(
         self, name: str, number: int, config: ShuffleConfig, window: SendWindow, budget: SendBudget
@@ -348,12 +353,19 @@ class OutboundChannel:
             frame = encode_frame(Kind.BARRIER, body, channel=self.number, sequence=sequence)
         elif isinstance(message, End):
             known = self.input_incarnation
-            body = b"" if known is None else control.encode(EndSummary(self._rows, known))
+            summary = None if known is None else EndSummary(self._rows, known, self._is_partial)
+            body = b"" if summary is None else control.encode(summary)
             frame = encode_frame(Kind.END, body, channel=self.number, sequence=sequence)
             self.ended = True
         else:
             assert_never(message)
         window.push(0, len(frame), (frame,))
+
+    def on_credit_flags(self, peer: NodeId, flags: int) -> None:
+        """Record whether the consumer on ``peer`` has stopped receiving."""
+        if flags & Flag.NO_ROWS and self.stopped_consumers is not None:
+            self.stopped_consumers.add(peer)
+            self._is_partial = True
 
     def seal(self) -> None:
         """Encode the pending batches as one frame."""

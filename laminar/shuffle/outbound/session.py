@@ -434,6 +434,8 @@ class OutboundSession:
             if frame.kind == Kind.GRANT:
                 channel.window.granted = frame.sequence
                 return
+            if frame.flags:
+                channel.on_credit_flags(self.peer, frame.flags)
             channel.window.consume(frame.sequence)
             channel.settle()
             self._table.consumed(channel)
