@@ -165,5 +165,9 @@ class Sink:
 
         It is called in a thread; this method returns immediately. Its result, any JSON value,
         identifies the transaction to commit once the checkpoint completes.
+
+        Call it at every barrier. The job fails with :class:`~laminar.errors.ConfigError` if the
+        exchange that delivered ``message`` delivers rows after its last barrier.
         """
+        self._participant.trailing.prepared(message.channel, self.name)
         self._participant.prepare(message.barrier.checkpoint_id, self.name, function)

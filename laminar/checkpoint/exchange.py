@@ -64,6 +64,8 @@ class JobExchange:
         self._sent, self._handled = f"sent on {self.name}", f"handled from {self.name}"
         self._passing: CheckpointId | None = None
         """The barrier that the operator is handling."""
+        self._is_past_last = False
+        """Whether the last barrier of the job has been delivered."""
         self._next: Aligned | None = None
         """The message that :meth:`more_rows` has read ahead."""
         if sends:
@@ -149,6 +151,12 @@ class JobExchange:
             self._passing = message.barrier.checkpoint_id
             if self._passing >= self._next_barrier:
                 self._next_barrier = CheckpointId(0)
+            if message.is_last:
+                self._is_past_last = True
+                # In a job that will continue, the end of an input says nothing about event time.
+                self._exchange._aligner.ends_advance = self._participant.finishes
+        elif self._is_past_last and isinstance(message, Data) and message.batch.num_rows:
+            self._participant.trailing.unprepared[self._exchange.channel] += message.batch.num_rows
         return peer, message
 
     def more_rows(self, rows: pa.RecordBatch, most: int) -> pa.RecordBatch:
@@ -156,6 +164,8 @@ class JobExchange:
 
         Coalescing amortizes the per-batch overhead.
         """
+        if self._is_past_last:
+            return rows  # iteration counts the trailing rows
         batches, count, size = [rows], rows.num_rows, size_of(rows)
         while (
             count < most and size < COALESCED_BYTES and self._next is None and not self._in_flight

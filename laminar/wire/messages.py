@@ -20,7 +20,7 @@ import pyarrow as pa
 from msgspec import Meta, Struct
 
 from laminar.config import KEYS_MAX
-from laminar.model import NODE_ID_LENGTH_MAX, CheckpointBarrier, Incarnation, NodeId
+from laminar.model import NODE_ID_LENGTH_MAX, BarrierFlags, CheckpointBarrier, Incarnation, NodeId
 from laminar.security.keyring import KEY_ID_BYTES
 from laminar.support.deprecation import deprecated
 
@@ -70,6 +70,11 @@ class Barrier:
             raise TypeError(
                 f"a barrier must be a CheckpointBarrier(checkpoint_id), got {self.barrier!r}"
             )
+
+    @property
+    def is_last(self) -> bool:
+        """Whether the barrier has the flag ``STOP``, which a job sets once its sources are read."""
+        return BarrierFlags.STOP in BarrierFlags(self.barrier.flags)
 
 
 @dataclass(slots=True, unsafe_hash=True)
