@@ -7,7 +7,7 @@ so far. The rows before the barrier are therefore the rows before those position
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from types import TracebackType
 from typing import Final, Self
@@ -20,12 +20,13 @@ from laminar.arrow.codec import ArrowData, size_of
 from laminar.arrow.unifying import concat
 from laminar.checkpoint.in_flight import RowsInFlight, Run
 from laminar.checkpoint.participant_driver import ParticipantDriver
-from laminar.errors import ClosedError, ConfigError
+from laminar.checkpoint.trailing_rows import REMEDY
+from laminar.errors import ChannelEndedError, ClosedError, ConfigError
 from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.state.snapshot import Captured, Json
-from laminar.wire.messages import Barrier, Data
+from laminar.wire.messages import Barrier, Data, Idle, Watermark
 
 COALESCED_BYTES: Final = 16 << 20
 """A batch of this size is not extended, however few its rows are."""
@@ -54,7 +55,9 @@ class JobExchange:
         self._restore, self._save = restore, save
         self._participant = participant
         self._exchange = exchange
-        self._forwards = forwards
+        self._sends, self._forwards = sends, forwards
+        self._upstream: JobExchange | None = None
+        """The exchange whose :meth:`forward` feeds this one."""
         self._ended = False
         self._in_flight: deque[pa.RecordBatch] = deque()
         """The in-flight rows of the restored checkpoint."""
@@ -111,6 +114,8 @@ class JobExchange:
 
     async def send(self, data: ArrowData) -> None:
         """Forward rows from an upstream exchange; see :meth:`laminar.Exchange.send`."""
+        if self._ended and self._upstream is not None:
+            raise ChannelEndedError(f"the loop that forwards to {self.name} has ended it: {REMEDY}")
         await self._exchange.send(data)
 
     async def watermark(self, timestamp: int) -> None:
@@ -159,6 +164,33 @@ class JobExchange:
             self._participant.trailing.unprepared[self._exchange.channel] += message.batch.num_rows
         return peer, message
 
+    def forward(self, *downstream: JobExchange) -> AsyncIterator[Aligned]:
+        """Iterate over this exchange, and forward its barriers, watermarks and end.
+
+        A barrier or watermark goes to each ``downstream`` exchange when the next message is
+        requested, so it follows the rows that the loop has sent for it. The loop must run to its
+        end, which ends those exchanges. Send final rows at the barrier whose ``is_last`` is true.
+
+        Raises :class:`~laminar.errors.ConfigError` if a ``downstream`` exchange lacks
+        ``forwards=True`` or is fed by another call, or if rows follow the last barrier.
+        """
+        for exchange in downstream:
+            if not exchange._forwards:
+                raise ConfigError(
+                    f"{self.name} cannot forward to {exchange.name}, which has a source: open "
+                    "that exchange with forwards=True"
+                )
+            if exchange._upstream is not None:
+                raise ConfigError(
+                    f"{exchange._upstream.name} already forwards to {exchange.name}: an operator "
+                    "with several inputs must align their barriers, and call barrier() itself"
+                )
+            exchange._upstream = self
+        # Several consumers all get the same watermarks, so none holds back the next stage. As idle
+        # inputs there, they would let the watermark of one overtake the rows of another.
+        self._exchange._aligner.reports_idle = len(self._exchange._roles.destinations) == 1
+        return _Forwarder(self, [exchange for exchange in downstream if exchange._sends])
+
     def more_rows(self, rows: pa.RecordBatch, most: int) -> pa.RecordBatch:
         """Extend ``rows``, the last batch emitted, with the buffered ones after it, up to ``most``.
 
@@ -190,6 +222,53 @@ class JobExchange:
         batches = [*self._in_flight, *overtaken]
         if batches:
             self._save(checkpoint, RowsInFlight(batches, self._stored))
+
+
+class _Forwarder:
+    """The iterator of :meth:`JobExchange.forward`."""
+
+    def __init__(self, upstream: JobExchange, outputs: Sequence[JobExchange]) -> None:
+        self._upstream, self._outputs = upstream, outputs
+        self._pending: Barrier | Watermark | None = None
+        """The message that the operator is handling, which is yet to be forwarded."""
+        self._is_idle = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Aligned:
+        if self._pending is not None:
+            await self._forward(self._pending)
+            self._pending = None
+        async for peer, message in self._upstream:
+            if isinstance(message, Idle):
+                self._is_idle = True
+                await self._forward(message)
+                continue
+            if isinstance(message, Data | Watermark):
+                self._is_idle = False
+            if isinstance(message, Barrier | Watermark):
+                self._pending = message
+            elif self._upstream._is_past_last and isinstance(message, Data) and len(message.batch):
+                # The operator has already sent its final rows, without these.
+                raise ConfigError(
+                    f"rows followed the last barrier of the exchange {self._upstream.name!r}: "
+                    f"in the stage before it, {REMEDY}"
+                )
+            return peer, message
+        for output in self._outputs:
+            if not output._ended:
+                await output.end()
+        raise StopAsyncIteration
+
+    async def _forward(self, message: Barrier | Watermark) -> None:
+        for output in self._outputs:
+            if self._is_idle:  # also at a barrier, where the operator may have sent rows
+                await output.idle()
+            if isinstance(message, Barrier):
+                await output.barrier(message)
+            elif not self._is_idle:
+                await output.watermark(message.timestamp)
 
 
 class Source:
