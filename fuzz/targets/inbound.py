@@ -68,6 +68,8 @@ BODIES = _bodies()
 class _Consumer:
     """The mailbox of all channels, and what was delivered of each."""
 
+    is_stopped = False
+
     def __init__(self) -> None:
         self.queue: deque[tuple[InboundChannel, Frame]] = deque()
         self.put_last: dict[InboundChannel, int] = {}

@@ -43,6 +43,8 @@ def admit_nothing(channel, length):
 class FakeMailbox:
     """Like an inbox: queues the frames of one channel, and schedules credit when drained."""
 
+    is_stopped = False
+
     def __init__(self):
         self.frames = deque()
 

@@ -18,6 +18,8 @@ BATCH = pa.RecordBatch.from_pydict({"x": [1, 2, 3]})
 
 
 class FakeMailbox:
+    is_stopped = False
+
     def __init__(self):
         self.frames = deque()
 

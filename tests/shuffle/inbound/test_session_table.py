@@ -12,6 +12,8 @@ from laminar.wire.messages import Hello
 
 
 class FakeMailbox(Mailbox):
+    is_stopped = False
+
     def put(self, channel, frame):
         pass
 
