@@ -20,7 +20,7 @@ from anyio.lowlevel import checkpoint
 
 import laminar
 from laminar.arrow.codec import BatchEncoder
-from laminar.checkpoint.exchange import JobExchange
+from laminar.checkpoint.exchange import JobExchange, _Forwarder
 from laminar.config import ShuffleConfig
 from laminar.partition.keyless_partitioners import SinglePartitioner
 from laminar.shuffle.exchange.exchange import Exchange
@@ -110,6 +110,12 @@ async def job_exchange():
 
 
 @asynccontextmanager
+async def forwarder():
+    async with job_exchange() as (feed, receive, read):
+        yield feed, receive.__self__.forward().__anext__, read
+
+
+@asynccontextmanager
 async def watcher():
     watchers, numbers = Watchers(), count()
 
@@ -127,6 +133,7 @@ RECEIVERS = {
     ShuffleReceiver: receiver,
     Exchange: exchange,
     JobExchange: job_exchange,
+    _Forwarder: forwarder,
     Watcher: watcher,
 }
 """Every class with ``recv`` or ``__anext__`` that can be fed, and how."""

@@ -58,6 +58,8 @@ class JobExchange:
         self._sends, self._forwards = sends, forwards
         self._upstream: JobExchange | None = None
         """The exchange whose :meth:`forward` feeds this one."""
+        self._barrier_due: Barrier | None = None
+        """A barrier that :meth:`forward` has begun to send. No later row may precede it."""
         self._ended = False
         self._in_flight: deque[pa.RecordBatch] = deque()
         """The in-flight rows of the restored checkpoint."""
@@ -116,6 +118,8 @@ class JobExchange:
         """Forward rows from an upstream exchange; see :meth:`laminar.Exchange.send`."""
         if self._ended and self._upstream is not None:
             raise ChannelEndedError(f"the loop that forwards to {self.name} has ended it: {REMEDY}")
+        if self._barrier_due is not None:  # after a cancellation; inputs drop a second copy
+            await self.barrier(self._barrier_due)
         await self._exchange.send(data)
 
     async def watermark(self, timestamp: int) -> None:
@@ -129,6 +133,7 @@ class JobExchange:
     async def barrier(self, message: Barrier) -> None:
         """Forward a barrier from an upstream exchange, after all rows sent so far."""
         await self._exchange.barrier(message.barrier)
+        self._barrier_due = None
         self._participant.mark(self._sent, message.barrier.checkpoint_id)
 
     async def end(self) -> None:
@@ -262,6 +267,9 @@ class _Forwarder:
         raise StopAsyncIteration
 
     async def _forward(self, message: Barrier | Watermark) -> None:
+        if isinstance(message, Barrier):
+            for output in self._outputs:
+                output._barrier_due = message
         for output in self._outputs:
             if self._is_idle:  # also at a barrier, where the operator may have sent rows
                 await output.idle()
