@@ -305,6 +305,7 @@ simulate-gossip: $(VENV)/dev/.ready
 
 simulate-jobs: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.job_simulation $(JOB_SEEDS) --jobs $(JOBS)
+	$(DEV)/python -m tests.job_simulation $(JOB_SEEDS) --jobs $(JOBS) --engines
 
 simulate-consensus: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.consensus_simulation $(CONSENSUS_SEEDS) --jobs $(JOBS)

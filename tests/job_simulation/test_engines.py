@@ -1,0 +1,44 @@
+"""A sample of the generated engines; ``make simulate-jobs`` runs many more."""
+
+import pytest
+
+from laminar.checkpoint.exchange import Source, _Forwarder
+from laminar.checkpoint.trailing_rows import TrailingRows
+from laminar.testing.simulation import SimulationHungError
+from tests.job_simulation.engines import run_engine_seed
+from tests.job_simulation.world import Violation
+from tests.simulation.test_planted_bugs import plant
+
+BUGS = {
+    "trailing rows are lost": (TrailingRows.check, "if channel in self._sinks:", "if False:"),
+    "a finished source holds the watermark": (Source.__aexit__, "await self.idle()", "pass"),
+    "idleness is not forwarded": (_Forwarder._forward, "await output.idle()", "pass"),
+}
+
+
+@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.slow
+def test_a_generated_engine_commits_the_rows_of_the_oracle(seed):
+    run_engine_seed(seed)
+
+
+@pytest.mark.slow
+def test_a_seed_runs_the_same_engine_in_the_same_way():
+    assert run_engine_seed(1).digest == run_engine_seed(1).digest
+
+
+def is_found(seed):
+    try:
+        run_engine_seed(seed)
+    except (Violation, SimulationHungError):
+        return True
+    except BaseExceptionGroup as group:
+        return group.subgroup(Violation) is not None
+    return False
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_a_planted_bug_is_found(monkeypatch, bug):
+    plant(monkeypatch, *bug)
+    assert any(map(is_found, range(300)))
