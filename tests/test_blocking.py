@@ -307,3 +307,37 @@ def test_an_error_in_the_sending_thread_fails_every_consumer(mistake, error):
             consumers[0].result(20)
         with pytest.raises(laminar.ChannelClosedError, match=error.__name__):
             consumers[1].result(20)
+
+
+def test_a_consumer_with_enough_rows_stops_an_endless_sender():
+    def endless():
+        while True:
+            yield numbered(0, 100)
+
+    def produce(exchange):
+        with exchange, exchange.sending():
+            exchange.send(pa.RecordBatchReader.from_batches(numbered(0, 1).schema, endless()))
+            return exchange.needs_rows
+
+    with pair() as (_, _, outgoing, incoming), ThreadPoolExecutor(1) as pool:
+        produced = pool.submit(produce, outgoing)
+        with incoming:
+            assert isinstance(next(incoming)[1], Data)
+            incoming.stop_receiving()
+            assert list(incoming) == []
+        assert produced.result() is False
+
+
+def test_the_exit_of_a_stopped_consumer_waits_only_for_its_timeout():
+    with member("b") as b:
+        incoming = b.exchange("x", SinglePartitioner("b"), inputs=["a"], timeout_s=0.01)
+        with pytest.raises(TimeoutError, match="the end of the inputs"), incoming:
+            incoming.stop_receiving()
+
+
+def test_an_idle_input_does_not_hold_back_the_watermark():
+    with pair() as (a, b, _, _):
+        idle, active = (n.exchange("y", SinglePartitioner("b"), inputs=["a", "b"]) for n in (a, b))
+        idle.idle()
+        active.watermark(3)
+        assert next(active) == (None, laminar.Watermark(3, "y"))

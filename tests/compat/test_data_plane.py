@@ -52,6 +52,17 @@ async def play(sender, receiver):
             except ChannelClosedError as error:
                 print(error)
 """
+STOPPED = """
+async def play(sender, receiver):
+    by = HashPartitioner(["row"], ["new", "old"])
+    async with Exchange("orders", sender=sender, receiver=receiver, partitioner=by) as exchange:
+        await exchange.watermark(9)
+        while (await anext(exchange))[1] != Watermark(5, "orders"):
+            pass
+        await exchange.send(pa.table({"row": range(100)}))
+        await exchange.end()
+        print(sum([m.batch.num_rows async for _, m in exchange if isinstance(m, Data)]))
+"""
 DIALS = """
 async def play(sender, receiver):
     await sender.send_to("new", End())
@@ -83,6 +94,21 @@ async def with_release_peer(commit, program, authority=None):
                 yield node, address, line
             finally:
                 peer.kill()
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("commit", PEER_RELEASES)
+@limited
+@pytest.mark.slow
+async def test_a_release_continues_beside_an_idle_input_that_has_stopped_receiving(commit):
+    async with with_release_peer(commit, STOPPED) as (node, _, line):
+        async with node.exchange(["new", "old"]) as exchange:
+            exchange.stop_receiving()
+            await exchange.watermark(5)
+            await exchange.idle()
+            await exchange.end()
+        parts = dict(laminar.HashPartitioner(["row"], ["new", "old"]).split(numbered(0, 100)))
+        assert int(await line()) == parts[1].num_rows
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,273 @@
+"""Jobs of several stages: final rows, finished sources and ``JobExchange.forward``."""
+
+from dataclasses import replace
+from functools import partial
+from unittest.mock import patch
+
+import anyio
+import pyarrow as pa
+import pytest
+
+from laminar import Barrier, ChannelEndedError, ConfigError, Data, SinglePartitioner, Watermark
+from laminar.checkpoint import participant_driver
+from laminar.checkpoint.history import is_finished
+from laminar.checkpoint.log import StoreLog
+from tests.checkpoint.virtual_cluster import CONFIG, NAMES, scenario
+
+ROW = pa.record_batch({"n": [1]})
+
+
+async def read(epoch, rows):
+    """Each node's source has its own watermark: 10, 20 or 30."""
+    async with rows.source() as source:
+        await source.watermark(10 * (1 + epoch.nodes.index(epoch.node)))
+
+
+def two_stages(first, second):
+    async def work(epoch):
+        async with (
+            epoch.exchange("first", ["n"]) as rows,
+            epoch.exchange("second", ["n"], forwards=True) as results,
+            anyio.create_task_group() as tasks,
+        ):
+            consume = second(epoch, results)  # opens the sinks
+            tasks.start_soon(read, epoch, rows)
+            tasks.start_soon(first, rows, results)
+            await consume()
+
+    return work
+
+
+async def send_after_loop(rows, results):
+    async for _, message in rows:
+        if isinstance(message, Barrier):
+            await results.barrier(message)
+    await results.send(ROW)
+    await results.end()
+
+
+async def only_forward(rows, results):
+    async for _ in rows.forward(results):
+        pass
+
+
+async def collect(messages, received):
+    received += [message async for _, message in messages]
+
+
+def collector(received):
+    return lambda _, results: partial(collect, results, received)
+
+
+def count_rows(messages):
+    return sum(message.batch.num_rows for message in messages if isinstance(message, Data))
+
+
+def writer(committed, *, prepares_after_loop=False):
+    def second(epoch, results):
+        sink = epoch.sink("out", committed.extend)
+
+        async def write():
+            pending = []
+            async for _, message in results:
+                pending.append(message)
+                if isinstance(message, Barrier):
+                    sink.prepare(message, partial(count_rows, pending))
+                    pending, barrier = [], message
+            if prepares_after_loop:
+                sink.prepare(barrier, partial(count_rows, pending))
+
+        return write
+
+    return second
+
+
+async def run_alone(cluster, work):
+    """Return the error of the job on one node, if any."""
+    await cluster.run("a", work, nodes=["a"])
+    return cluster.raised["a"]
+
+
+@scenario
+async def test_a_sink_that_would_lose_trailing_rows_fails_every_run(cluster):
+    for _ in range(2):
+        error = await run_alone(cluster, two_stages(send_after_loop, writer([])))
+        assert isinstance(error, ConfigError)
+        assert "the sink 'out' would lose 1 rows" in str(error)
+        assert not is_finished(StoreLog(cluster.store, "sums"))
+
+
+@scenario
+async def test_a_consumer_without_a_sink_gets_trailing_rows(cluster):
+    received = []
+    with patch.object(participant_driver._log, "warning") as warning:
+        assert await run_alone(cluster, two_stages(send_after_loop, collector(received))) is None
+    assert count_rows(received) == 1
+    warning.assert_not_called()
+
+
+@scenario
+async def test_trailing_rows_beside_the_sink_of_another_stage_cause_only_a_warning(cluster):
+    received, committed = [], []
+
+    async def work(epoch):
+        sink = epoch.sink("out", committed.extend)
+
+        async def first(rows, results):
+            async for _, message in rows:
+                if isinstance(message, Barrier):
+                    sink.prepare(message, lambda: "prepared")
+                    await results.barrier(message)
+            await results.send(ROW)
+            await results.end()
+
+        await two_stages(first, collector(received))(epoch)
+
+    with patch.object(participant_driver._log, "warning") as warning:
+        assert await run_alone(cluster, work) is None
+    assert (count_rows(received), set(committed)) == (1, {"prepared"})
+    warning.assert_called_once()
+
+
+@scenario
+async def test_a_sink_may_prepare_trailing_rows_after_its_loop(cluster):
+    committed = []
+    work = two_stages(send_after_loop, writer(committed, prepares_after_loop=True))
+    assert await run_alone(cluster, work) is None
+    assert sum(committed) == 1
+
+
+@scenario
+async def test_rows_that_are_sent_at_the_last_barrier_are_committed(cluster):
+    async def first(rows, results):
+        async for _, message in rows.forward(results):
+            if isinstance(message, Barrier) and message.is_last:
+                await results.send(ROW)
+
+    committed = []
+    await cluster.run_all(dict.fromkeys(NAMES, two_stages(first, writer(committed))))
+    assert list(cluster.raised.values()) == [None] * len(NAMES)
+    assert sum(committed) == len(NAMES)
+
+
+@scenario
+async def test_finished_sources_release_the_highest_watermark_before_the_last_barrier(cluster):
+    received = {name: [] for name in NAMES}
+    await cluster.run_all(
+        {name: two_stages(only_forward, collector(received[name])) for name in NAMES}
+    )
+    for messages in received.values():
+        *_, watermark, barrier = (m for m in messages if isinstance(m, Watermark | Barrier))
+        assert (watermark.timestamp, barrier.is_last) == (30, True)
+
+
+@scenario
+async def test_sources_that_the_next_run_continues_keep_their_watermarks(cluster):
+    received = []
+    works = dict.fromkeys(NAMES, two_stages(only_forward, collector(received)))
+    await cluster.run_all(works, coordinator="a", config=replace(CONFIG, finishes=False))
+    assert {message.timestamp for message in received if isinstance(message, Watermark)} == {10}
+
+
+@scenario
+async def test_a_local_stage_forwards_the_idleness_of_its_source(cluster):
+    received = []
+
+    async def work(epoch):
+        async with (
+            epoch.exchange("local", SinglePartitioner(epoch.node)) as rows,
+            epoch.exchange("second", ["n"], forwards=True) as results,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(only_forward, rows, results)
+            tasks.start_soon(collect, results, received)
+            async with rows.source() as source:
+                if epoch.node == "a":
+                    await source.watermark(7)
+
+    await cluster.run_all(dict.fromkeys(NAMES, work))
+    assert [message.timestamp for message in received if isinstance(message, Watermark)] == [7] * 3
+
+
+@scenario
+async def test_a_watermark_after_an_idle_period_does_not_overtake_the_rows_of_a_slow_node(cluster):
+    received = {name: [] for name in NAMES}
+
+    async def slow(rows, results):
+        async for _, message in rows.forward(results):
+            if isinstance(message, Data):
+                await anyio.sleep(1)
+                await results.send(message.batch)
+
+    async def work(epoch):
+        async with (
+            epoch.exchange("first", ["n"], aligned=True) as rows,
+            epoch.exchange("second", ["n"], forwards=True, aligned=True) as results,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(slow, rows, results)
+            tasks.start_soon(collect, results, received[epoch.node])
+            async with rows.source() as source:
+                if epoch.node == "a":
+                    await source.idle()
+                    await anyio.sleep(1)
+                    async with source.atomic({}):
+                        await rows.send(ROW)
+                        await rows.watermark(5)
+
+    await cluster.run_all(dict.fromkeys(NAMES, work))
+    (messages,) = filter(count_rows, received.values())
+    assert [type(m) for m in messages if isinstance(m, Data | Watermark)] == [Data, Watermark]
+
+
+@scenario
+async def test_rows_follow_a_barrier_whose_forwarding_was_cancelled(cluster):
+    async def first(rows, results):
+        messages = rows.forward(results)
+        async for _, message in messages:
+            if isinstance(message, Barrier):
+                with (
+                    patch.object(results._exchange, "barrier", lambda _: anyio.sleep_forever()),
+                    anyio.move_on_after(1),
+                ):
+                    await anext(messages)
+                await results.send(ROW)
+
+    received = []
+    assert await run_alone(cluster, two_stages(first, collector(received))) is None
+    kinds = [type(message) for message in received if isinstance(message, Barrier | Data)]
+    assert kinds == [Barrier, Data]
+
+
+async def send_after_forward(rows, results):
+    await only_forward(rows, results)
+    await results.send(ROW)
+
+
+async def forward_twice(rows, results):
+    rows.forward(results)
+    rows.forward(results)
+
+
+async def forward_to_source(rows, results):
+    results.forward(rows)
+
+
+@pytest.mark.parametrize(
+    ("first", "kind", "text"),
+    [
+        (send_after_forward, ChannelEndedError, "send final rows at the barrier"),
+        (send_after_loop, ConfigError, "rows followed the last barrier"),
+        (forward_twice, ConfigError, "already forwards"),
+        (forward_to_source, ConfigError, "forwards=True"),
+    ],
+)
+def test_misuse_of_forward_fails_the_job(first, kind, text):
+    @scenario
+    async def run(cluster):
+        work = two_stages(first, lambda _, results: partial(collect, results.forward(), []))
+        error = await run_alone(cluster, work)
+        assert isinstance(error, kind)
+        assert text in str(error)
+
+    run()
