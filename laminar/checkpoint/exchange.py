@@ -84,7 +84,11 @@ class JobExchange:
 
     async def __aenter__(self) -> Self:
         if self._restore is not None:
-            self._in_flight += await anyio.to_thread.run_sync(self._restore)
+            try:
+                self._in_flight += await anyio.to_thread.run_sync(self._restore)
+            except BaseException:
+                self._exchange._close(None)  # __aexit__ will not run, and the next epoch reopens it
+                raise
         await self._exchange.__aenter__()
         return self
 

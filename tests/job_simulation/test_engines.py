@@ -23,6 +23,11 @@ def test_a_generated_engine_commits_the_rows_of_the_oracle(seed):
 
 
 @pytest.mark.slow
+def test_an_epoch_that_ends_while_it_restores_rows_in_flight_closes_its_exchange():
+    run_engine_seed(2384)
+
+
+@pytest.mark.slow
 def test_a_seed_runs_the_same_engine_in_the_same_way():
     assert run_engine_seed(1).digest == run_engine_seed(1).digest
 
