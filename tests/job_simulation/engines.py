@@ -181,6 +181,12 @@ class EngineWorld(World):
                     self.events.add("trailing rows refused")
                     self.corrected_after = min(self.corrected_after, max(self.watermarks)[0])
                     raise
+                except BaseExceptionGroup as group:
+                    # A node that is killed while it fails raises its cancellation too.
+                    rest = group.split(ConfigError)[1]
+                    if rest is None or not self.engine.has_trailing_rows:
+                        raise
+                    raise rest from None
                 finally:
                     del self.jobs[name]
                 if name != SUPERVISOR:

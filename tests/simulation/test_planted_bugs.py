@@ -64,7 +64,7 @@ BUGS = {
         {"barrier", "loss"},  # a watermark that overtakes rows looks like a loss of them
     ),
     "credit that was lost with its connection is not given again": (
-        [(InboundSession._open, "if channel.closed or channel.window.unreported:", "if False:")],
+        [(InboundSession._open, "channel.closed or channel.window.unreported or ", "")],
         {"hang"},
     ),
     "a loss is reported twice": (
