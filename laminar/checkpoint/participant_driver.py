@@ -6,7 +6,6 @@ sink transactions, and tells sources which barriers to inject.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -16,13 +15,11 @@ from anyio.abc import TaskGroup
 
 from laminar.checkpoint.messages import Orders
 from laminar.checkpoint.participant import Participant, Transaction
-from laminar.checkpoint.trailing_rows import REMEDY, TrailingRows
+from laminar.checkpoint.trailing_rows import TrailingRows
 from laminar.errors import ConfigError
 from laminar.model import CheckpointId, Epoch, NodeId
 from laminar.state.snapshot import Captured, Json, NodeSnapshot
 from laminar.storage.store import Store
-
-_log = logging.getLogger(__name__)
 
 Commit = Callable[[Sequence[Json]], object]
 Overtake = Callable[[CheckpointId], Coroutine[Any, Any, None]]
@@ -228,16 +225,7 @@ class ParticipantDriver:
 
         Raises :class:`~laminar.errors.ConfigError` if a sink has rows that no barrier followed.
         """
-        self.trailing.check()
-        if self.sinks:  # a sink that skips barriers, or has two inputs, may get these rows
-            for channel, rows in self.trailing.unprepared.items():
-                _log.warning(
-                    "%d rows followed the last barrier of the exchange %r, and no sink commits "
-                    "them. If they are output, %s",
-                    rows,
-                    channel,
-                    REMEDY,
-                )
+        self.trailing.check(self.sinks)
         self._used = True
         while not self._part.settled:
             await self._updated.wait()

@@ -1,4 +1,4 @@
-"""Trailing rows: those that an exchange delivers after the last barrier of a job. Pure.
+"""Trailing rows: those that an exchange delivers after the last barrier of a job.
 
 Invariant: a node does not finish while a sink has trailing rows that it has not prepared.
 
@@ -6,15 +6,20 @@ No checkpoint covers trailing rows. A further checkpoint could not commit them e
 sender's saved state still has them, so the sender would send them again after a recovery.
 
 Laminar does not see what an operator writes to a sink. A sink counts as the consumer of each
-exchange whose barriers it prepares.
+exchange whose barriers it prepares. A sink that has prepared nothing, for example because it has
+had no rows, counts as the consumer of every exchange.
 """
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
+from collections.abc import Collection
 from typing import Final
 
 from laminar.errors import ConfigError
+
+_log = logging.getLogger(__name__)
 
 REMEDY: Final = (
     "send final rows at the barrier whose is_last is true, and delete them from the state, before "
@@ -27,18 +32,27 @@ class TrailingRows:
 
     def __init__(self) -> None:
         self.unprepared: Counter[str] = Counter()
-        self._sinks: dict[str, str] = {}
+        self._sink_by_channel: dict[str, str] = {}
+        self._used_sinks: set[str] = set()
 
     def prepared(self, channel: str, sink: str) -> None:
         """Record that ``sink`` prepares all rows so far, with a barrier of ``channel``."""
-        self._sinks[channel] = sink
+        self._sink_by_channel[channel] = sink
+        self._used_sinks.add(sink)
         self.unprepared.pop(channel, None)
 
-    def check(self) -> None:
-        """Raise :class:`~laminar.errors.ConfigError` if a sink would lose rows."""
-        for channel, rows in self.unprepared.items():
-            if channel in self._sinks:
+    def check(self, sinks: Collection[str]) -> None:
+        """Raise :class:`~laminar.errors.ConfigError` if one of ``sinks`` would lose rows."""
+        unused_sink = min(set(sinks) - self._used_sinks, default=None)
+        for channel, count in self.unprepared.items():
+            rows = f"{count:,} rows that followed the last barrier of the exchange {channel!r}"
+            if channel in self._sink_by_channel:
+                sink = self._sink_by_channel[channel]
+                raise ConfigError(f"the sink {sink!r} would lose {rows}: {REMEDY}")
+            if unused_sink is not None:
                 raise ConfigError(
-                    f"the sink {self._sinks[channel]!r} would lose {rows:,} rows that followed the "
-                    f"last barrier of the exchange {channel!r}: {REMEDY}"
+                    f"the sink {unused_sink!r} has prepared nothing, and would lose {rows}: "
+                    f"{REMEDY}. If the rows are not for this sink, prepare it at every barrier"
                 )
+            if sinks:  # a sink with two inputs may get these rows
+                _log.warning("no sink commits %s. If they are output, %s", rows, REMEDY)

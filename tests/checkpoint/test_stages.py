@@ -9,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 from laminar import Barrier, ChannelEndedError, ConfigError, Data, SinglePartitioner, Watermark
-from laminar.checkpoint import participant_driver
+from laminar.checkpoint import trailing_rows
 from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import StoreLog
 from tests.checkpoint.virtual_cluster import CONFIG, NAMES, scenario
@@ -63,7 +63,7 @@ def count_rows(messages):
     return sum(message.batch.num_rows for message in messages if isinstance(message, Data))
 
 
-def writer(committed, *, prepares_after_loop=False):
+def writer(committed, *, prepares_after_loop=False, skips_empty=False):
     def second(epoch, results):
         sink = epoch.sink("out", committed.extend)
 
@@ -71,7 +71,7 @@ def writer(committed, *, prepares_after_loop=False):
             pending = []
             async for _, message in results:
                 pending.append(message)
-                if isinstance(message, Barrier):
+                if isinstance(message, Barrier) and (count_rows(pending) or not skips_empty):
                     sink.prepare(message, partial(count_rows, pending))
                     pending, barrier = [], message
             if prepares_after_loop:
@@ -98,9 +98,16 @@ async def test_a_sink_that_would_lose_trailing_rows_fails_every_run(cluster):
 
 
 @scenario
+async def test_trailing_rows_fail_a_job_whose_sink_has_skipped_every_barrier(cluster):
+    error = await run_alone(cluster, two_stages(send_after_loop, writer([], skips_empty=True)))
+    assert isinstance(error, ConfigError)
+    assert "the sink 'out' has prepared nothing, and would lose 1 rows" in str(error)
+
+
+@scenario
 async def test_a_consumer_without_a_sink_gets_trailing_rows(cluster):
     received = []
-    with patch.object(participant_driver._log, "warning") as warning:
+    with patch.object(trailing_rows._log, "warning") as warning:
         assert await run_alone(cluster, two_stages(send_after_loop, collector(received))) is None
     assert count_rows(received) == 1
     warning.assert_not_called()
@@ -123,7 +130,7 @@ async def test_trailing_rows_beside_the_sink_of_another_stage_cause_only_a_warni
 
         await two_stages(first, collector(received))(epoch)
 
-    with patch.object(participant_driver._log, "warning") as warning:
+    with patch.object(trailing_rows._log, "warning") as warning:
         assert await run_alone(cluster, work) is None
     assert (count_rows(received), set(committed)) == (1, {"prepared"})
     warning.assert_called_once()
