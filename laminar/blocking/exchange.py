@@ -98,7 +98,7 @@ class BlockingExchange(BlockingIterator[Aligned]):
             unsent = call(exchange._begin_send)
             for batch in self._read(data):
                 call(within, limit_s, self._consumers, exchange._send_batch, batch, unsent)
-                if not exchange.needs_rows:
+                if exchange._output.stopped and not exchange.needs_rows:
                     break
             if unsent.failures:
                 call(exchange._finish_send, unsent)

@@ -26,7 +26,7 @@ from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.state.snapshot import Captured, Json
-from laminar.wire.messages import Barrier, Data, Idle, Watermark
+from laminar.wire.messages import Barrier, Data, Watermark
 
 COALESCED_BYTES: Final = 16 << 20
 """A batch of this size is not extended, however few its rows are."""
@@ -55,7 +55,7 @@ class JobExchange:
         self._restore, self._save = restore, save
         self._participant = participant
         self._exchange = exchange
-        self._sends, self._forwards = sends, forwards
+        self._sends, self._receives, self._forwards = sends, receives, forwards
         self._upstream: JobExchange | None = None
         """The exchange whose :meth:`forward` feeds this one."""
         self._barrier_due: Barrier | None = None
@@ -77,6 +77,8 @@ class JobExchange:
             participant.expect(self._sent)
         if receives:
             participant.expect(self._handled)
+        else:
+            participant.trailing.consumes_all_exchanges = False
         if receives and save is not None:
             participant.overtakers.append(self._overtake)
         if sends and not forwards:
@@ -99,6 +101,11 @@ class JobExchange:
         traceback: TracebackType | None,
     ) -> None:
         try:
+            if exc_type is None and self._passing is not None:
+                raise ConfigError(
+                    f"the loop over {self.name} has ended at a barrier, whose checkpoint then "
+                    "never completes: iterate until the exchange ends"
+                )
             if exc_type is None and self._ended:
                 # A loss after the exchange has closed would leave the peer waiting indefinitely.
                 await self._exchange._wait_consumed()
@@ -181,7 +188,8 @@ class JobExchange:
         end, which ends those exchanges. Send final rows at the barrier whose ``is_last`` is true.
 
         Raises :class:`~laminar.errors.ConfigError` if a ``downstream`` exchange lacks
-        ``forwards=True`` or is fed by another call, or if rows follow the last barrier.
+        ``forwards=True``, is fed by another call, or has an input that does not consume this
+        exchange. The iterator raises that error if rows follow the last barrier.
         """
         for exchange in downstream:
             if not exchange._forwards:
@@ -194,10 +202,12 @@ class JobExchange:
                     f"{exchange._upstream.name} already forwards to {exchange.name}: an operator "
                     "with several inputs must align their barriers, and call barrier() itself"
                 )
+            if exchange._sends and not self._receives:
+                raise ConfigError(
+                    f"this node gets no barriers of {self.name} to forward to {exchange.name}: "
+                    f"list only the consumers of {self.name} in the inputs of {exchange.name}"
+                )
             exchange._upstream = self
-        # Several consumers all get the same watermarks, so none holds back the next stage. As idle
-        # inputs there, they would let the watermark of one overtake the rows of another.
-        self._exchange._aligner.reports_idle = len(self._exchange._roles.destinations) == 1
         return _Forwarder(self, [exchange for exchange in downstream if exchange._sends])
 
     def more_rows(self, rows: pa.RecordBatch, most: int) -> pa.RecordBatch:
@@ -240,7 +250,6 @@ class _Forwarder:
         self._upstream, self._outputs = upstream, outputs
         self._pending: Barrier | Watermark | None = None
         """The message that the operator is handling, which is yet to be forwarded."""
-        self._is_idle = False
 
     def __aiter__(self) -> Self:
         return self
@@ -250,12 +259,6 @@ class _Forwarder:
             await self._forward(self._pending)
             self._pending = None
         async for peer, message in self._upstream:
-            if isinstance(message, Idle):
-                self._is_idle = True
-                await self._forward(message)
-                continue
-            if isinstance(message, Data | Watermark):
-                self._is_idle = False
             if isinstance(message, Barrier | Watermark):
                 self._pending = message
             elif self._upstream._is_past_last and isinstance(message, Data) and len(message.batch):
@@ -274,12 +277,10 @@ class _Forwarder:
         if isinstance(message, Barrier):
             for output in self._outputs:
                 output._barrier_due = message
-        for output in self._outputs:
-            if self._is_idle:  # also at a barrier, where the operator may have sent rows
-                await output.idle()
-            if isinstance(message, Barrier):
+            for output in self._outputs:
                 await output.barrier(message)
-            elif not self._is_idle:
+        else:
+            for output in self._outputs:
                 await output.watermark(message.timestamp)
 
 

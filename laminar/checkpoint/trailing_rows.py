@@ -6,8 +6,8 @@ No checkpoint covers trailing rows. A further checkpoint could not commit them e
 sender's saved state still has them, so the sender would send them again after a recovery.
 
 Laminar does not see what an operator writes to a sink. A sink counts as the consumer of each
-exchange whose barriers it prepares. A sink that has prepared nothing, for example because it has
-had no rows, counts as the consumer of every exchange.
+exchange whose barriers it prepares. A sink that skips the barriers without rows may have prepared
+nothing. That sink counts as the consumer of every exchange.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ class TrailingRows:
 
     def __init__(self) -> None:
         self.unprepared: Counter[str] = Counter()
+        self.consumes_all_exchanges = True
+        """Otherwise a sink may be unused because its rows go to other nodes."""
         self._sink_by_channel: dict[str, str] = {}
         self._used_sinks: set[str] = set()
 
@@ -49,7 +51,7 @@ class TrailingRows:
             if channel in self._sink_by_channel:
                 sink = self._sink_by_channel[channel]
                 raise ConfigError(f"the sink {sink!r} would lose {rows}: {REMEDY}")
-            if unused_sink is not None:
+            if unused_sink is not None and self.consumes_all_exchanges:
                 raise ConfigError(
                     f"the sink {unused_sink!r} has prepared nothing, and would lose {rows}: "
                     f"{REMEDY}. If the rows are not for this sink, prepare it at every barrier"

@@ -23,6 +23,7 @@ from laminar.wire.messages import (
     Data,
     End,
     Idle,
+    Resumed,
     SchemaChanged,
     Watermark,
 )
@@ -123,9 +124,7 @@ class BarrierAligner(Generic[Item]):
         self._watermark: int | None = None
         self._departed_watermarks: dict[NodeId, int] = {}
         """The last watermark of each input that has left."""
-        self.idle_inputs: set[NodeId] = set()
-        self.reports_idle = False
-        """Whether to emit ``Idle`` when all live inputs are idle."""
+        self._idle_inputs: set[NodeId] = set()
         self.ends_advance = True
         """Whether the watermark can advance because an input has ended."""
         self._longest_wait_s = 0.0
@@ -213,17 +212,17 @@ class BarrierAligner(Generic[Item]):
     def process(self, peer: NodeId, message: ChannelMessage, now: float) -> list[Aligned]:
         """Process ``message`` from ``peer`` at ``now`` (seconds), and return what to emit."""
         if isinstance(message, Data):
-            self.idle_inputs.discard(peer)
             return [(peer, message)]
         source = self._live[peer]
         if isinstance(message, Barrier):
             return self._deliver(source, message, now)
         if isinstance(message, Watermark):
             if type(message) is Idle:
-                self.idle_inputs.add(peer)
+                self._idle_inputs.add(peer)
                 return self._advance()
-            if self.idle_inputs:
-                self.idle_inputs.discard(peer)
+            self._idle_inputs.discard(peer)
+            if type(message) is Resumed:
+                return []
             if source.watermark is None or message.timestamp > source.watermark:
                 source.watermark = message.timestamp
             return self._advance()
@@ -239,7 +238,7 @@ class BarrierAligner(Generic[Item]):
             return []
         self._drop(source)
         self._runnable.pop(peer, None)
-        self.idle_inputs.discard(peer)
+        self._idle_inputs.discard(peer)
         if source.watermark is not None:
             self._departed_watermarks[peer] = source.watermark
         self._blocked -= source.blocked
@@ -431,8 +430,8 @@ class BarrierAligner(Generic[Item]):
     def _advance(self) -> list[Aligned]:
         """Emit the watermark if it has advanced."""
         inputs: Iterable[_Input[Item]] = self._live.values()
-        if self.idle_inputs:
-            inputs = [source for source in inputs if source.peer not in self.idle_inputs]
+        if self._idle_inputs:
+            inputs = [source for source in inputs if source.peer not in self._idle_inputs]
             if not inputs:
                 return self._advance_all_idle()
         lowest: int | None = None
@@ -450,10 +449,7 @@ class BarrierAligner(Generic[Item]):
         """Emit the highest watermark, which is the same in whichever order inputs became idle."""
         marks = [source.watermark for source in self._live.values() if source.watermark is not None]
         highest = max([*marks, *self._departed_watermarks.values()], default=None)
-        events: list[Aligned] = []
-        if highest is not None and (self._watermark is None or highest > self._watermark):
-            self._watermark = highest
-            events.append((None, Watermark(highest, self._channel)))
-        if self.reports_idle:
-            events.append((None, Idle(self._channel)))
-        return events
+        if highest is None or (self._watermark is not None and highest <= self._watermark):
+            return []
+        self._watermark = highest
+        return [(None, Watermark(highest, self._channel))]

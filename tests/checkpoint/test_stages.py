@@ -2,13 +2,22 @@
 
 from dataclasses import replace
 from functools import partial
+from itertools import takewhile
 from unittest.mock import patch
 
 import anyio
 import pyarrow as pa
 import pytest
 
-from laminar import Barrier, ChannelEndedError, ConfigError, Data, SinglePartitioner, Watermark
+from laminar import (
+    Barrier,
+    BroadcastPartitioner,
+    ChannelEndedError,
+    ConfigError,
+    Data,
+    SinglePartitioner,
+    Watermark,
+)
 from laminar.checkpoint import trailing_rows
 from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import StoreLog
@@ -177,7 +186,47 @@ async def test_sources_that_the_next_run_continues_keep_their_watermarks(cluster
 
 
 @scenario
-async def test_a_local_stage_forwards_the_idleness_of_its_source(cluster):
+async def test_the_final_rows_of_a_stage_whose_only_source_has_finished_are_not_late(cluster):
+    received = {name: [] for name in NAMES}
+
+    async def first(rows, results):
+        async for _, message in rows.forward(results):
+            if isinstance(message, Barrier) and message.is_last:
+                await results.send(ROW)
+
+    async def work(epoch):
+        async with (
+            epoch.exchange("local", SinglePartitioner(epoch.node)) as rows,
+            epoch.exchange("second", ["n"], forwards=True) as results,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(first, rows, results)
+            tasks.start_soon(collect, results, received[epoch.node])
+            await read(epoch, rows)
+
+    await cluster.run_all(dict.fromkeys(NAMES, work))
+    (messages,) = filter(count_rows, received.values())
+    early = takewhile(lambda message: not isinstance(message, Barrier), messages)
+    assert [message.timestamp for message in early if isinstance(message, Watermark)] == [10]
+
+
+@scenario
+async def test_a_node_that_does_not_consume_an_exchange_cannot_forward_it(cluster):
+    async def work(epoch):
+        async with (
+            epoch.exchange("gathered", SinglePartitioner("b"), inputs=["a"]) as rows,
+            epoch.exchange("second", ["n"], forwards=True) as results,
+        ):
+            await only_forward(rows, results)
+
+    await cluster.run_all(dict.fromkeys(NAMES, work))
+    errors = [error for error in cluster.raised.values() if isinstance(error, ConfigError)]
+    assert errors
+    assert all("list only the consumers of sums/gathered" in str(error) for error in errors)
+
+
+@scenario
+async def test_a_local_stage_without_a_split_can_declare_its_output_idle(cluster):
     received = []
 
     async def work(epoch):
@@ -189,11 +238,52 @@ async def test_a_local_stage_forwards_the_idleness_of_its_source(cluster):
             tasks.start_soon(only_forward, rows, results)
             tasks.start_soon(collect, results, received)
             async with rows.source() as source:
-                if epoch.node == "a":
-                    await source.watermark(7)
+                await (source.watermark(7) if epoch.node == "a" else results.idle())
 
     await cluster.run_all(dict.fromkeys(NAMES, work))
-    assert [message.timestamp for message in received if isinstance(message, Watermark)] == [7] * 3
+    events = [message for message in received if isinstance(message, Watermark | Barrier)]
+    assert (events[0].timestamp, events.count(events[0])) == (7, len(NAMES))
+
+
+@scenario
+async def test_trailing_rows_do_not_fail_a_node_whose_sink_has_its_rows_elsewhere(cluster):
+    committed, received = [], []
+
+    async def work(epoch):
+        async with (
+            epoch.exchange("gathered", SinglePartitioner("a"), inputs=NAMES) as rows,
+            epoch.exchange(
+                "totals", BroadcastPartitioner(NAMES), forwards=True, inputs=["a"]
+            ) as totals,
+            anyio.create_task_group() as tasks,
+        ):
+            sink = epoch.sink("out", committed.extend)
+            tasks.start_soon(read, epoch, rows)
+            tasks.start_soon(collect, totals, received)
+            if epoch.node == "a":
+                async for _, message in rows:
+                    if isinstance(message, Barrier):
+                        sink.prepare(message, lambda: "prepared")
+                        await totals.barrier(message)
+                await totals.send(ROW)
+                await totals.end()
+
+    await cluster.run_all(dict.fromkeys(NAMES, work))
+    assert list(cluster.raised.values()) == [None] * len(NAMES)
+    assert (count_rows(received), set(committed)) == (len(NAMES), {"prepared"})
+
+
+@scenario
+async def test_a_loop_that_ends_at_the_last_barrier_fails_the_job(cluster):
+    async def consume(results):
+        async for _, message in results:
+            if isinstance(message, Barrier) and message.is_last:
+                break
+
+    work = two_stages(only_forward, lambda _, results: partial(consume, results))
+    error = await run_alone(cluster, work)
+    assert isinstance(error, ConfigError)
+    assert "iterate until the exchange ends" in str(error)
 
 
 @scenario

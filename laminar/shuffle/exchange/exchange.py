@@ -42,7 +42,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
-from laminar.wire.messages import Barrier, Idle, Watermark
+from laminar.wire.messages import Barrier, Watermark
 
 
 class Exchange:
@@ -142,7 +142,9 @@ class Exchange:
             return
         try:
             if exc_type is None and self._inbox.is_stopped:
-                await self._finish_draining()
+                await self._drain()
+                if self._output.failure is not None:
+                    raise self._output.failure
             if exc_type is None:
                 self._check_strangers()
             if exc_type is None and not self.closed and self._aligner.done:
@@ -285,7 +287,7 @@ class Exchange:
     @property
     def needs_rows(self) -> bool:
         """False once all consumers have called :meth:`stop_receiving`; then call :meth:`end`."""
-        return not self._roles.destinations <= self._output.stopped
+        return self._output.needs_rows
 
     # The steps of send(). The blocking API reads its input between them, off the event loop.
 
@@ -314,7 +316,7 @@ class Exchange:
 
     async def idle(self) -> None:
         """Stop holding back the watermark, until this node next sends rows or a watermark."""
-        await self._output.broadcast(Idle(self.channel))
+        await self._output.idle()
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` to every node, after all rows sent so far."""
@@ -340,7 +342,8 @@ class Exchange:
         """End this node's iteration, and let the senders omit its rows. Idempotent.
 
         The other consumers continue, and this node can still send. Leaving the ``async with`` block
-        waits until all inputs have ended. An error in the meantime fails the exchange.
+        waits until all inputs have ended, including this node. An error in the meantime fails the
+        exchange.
         """
         if self._inbox.is_stopped:
             return
@@ -362,13 +365,6 @@ class Exchange:
             return
         except Exception as error:  # noqa: BLE001 - the exit and later calls raise it
             self.fail(error)
-
-    async def _finish_draining(self) -> None:
-        # If this node has not ended its own output, the inputs never end, and the exit aborts.
-        if not (self._roles.is_input and self._output.may_send_to(self._sender.local_id)):
-            await self._drain()
-        if self._output.failure is not None:
-            raise self._output.failure
 
     def abort(self, checkpoint_id: int) -> None:
         """Stop aligning ``checkpoint_id`` at this node; its barriers are dropped from now on.

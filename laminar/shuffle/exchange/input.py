@@ -194,8 +194,6 @@ class ExchangeInput:
             self.events += self._aligner.leave(peer, anyio.current_time())
             self._wake_when_done()
             raise
-        if self._aligner.idle_inputs and isinstance(message, Data):
-            self._aligner.idle_inputs.discard(peer)
         if (
             self._announces
             and isinstance(message, Data)

@@ -35,6 +35,8 @@ from laminar.wire.messages import (
     ChannelMessage,
     Data,
     End,
+    Idle,
+    Resumed,
 )
 
 
@@ -72,6 +74,7 @@ class ExchangeOutput:
         """Nodes to which nothing is sent."""
         self.stopped: set[NodeId] = set()
         """Destinations that have stopped receiving: they get everything but rows."""
+        self._is_idle = False
         self._unopened = dict.fromkeys(n for n in self._nodes if n != sender.local_id)
         """Nodes to which the channel is not yet open, in a fixed order."""
         self._without_schema = set(self._nodes)
@@ -122,6 +125,11 @@ class ExchangeOutput:
         """The nodes that were sent any rows."""
         return set(self._nodes) - self._without_rows
 
+    @property
+    def needs_rows(self) -> bool:
+        """Whether any node has neither stopped receiving nor been dismissed."""
+        return not self.stopped.issuperset(n for n in self._nodes if n not in self._dismissed)
+
     def _release(self) -> None:
         for node in self._nodes:
             self._sender.close_channel(node, self.channel, drop=self._drop)
@@ -160,6 +168,10 @@ class ExchangeOutput:
 
         ``split`` is the partitioner's result, if the caller has it already.
         """
+        if self._is_idle and batch.num_rows:  # also for the nodes that get none of these rows
+            resumed = Resumed(self.channel)
+            unsent.failures |= await self._send_all([(node, resumed) for node in self._nodes])
+            self._is_idle = False
         split = self._partitioner.split(batch) if split is None else split
         parts = [(self._nodes[index], part) for index, part in split]
         if self.stopped:
@@ -211,6 +223,11 @@ class ExchangeOutput:
     async def broadcast(self, message: ChannelMessage) -> None:
         failures = await self._send_all([(node, message) for node in self._nodes])
         raise_failures(f"exchange {self.channel!r}", failures)
+
+    async def idle(self) -> None:
+        """Stop holding back the watermark of all nodes, until the next rows or watermark."""
+        self._is_idle = True
+        await self.broadcast(Idle(self.channel))
 
     async def end(self, input_incarnation: Callable[[NodeId], int | None]) -> None:
         """Send the end, with a summary to each node that has an ``input_incarnation``."""

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 from laminar import (
+    Barrier,
     ChannelClosedError,
     CheckpointBarrier,
     Data,
@@ -47,6 +48,29 @@ async def test_an_idle_input_holds_the_watermark_again_once_it_sends_rows():
 
 
 @limited
+async def test_rows_for_one_consumer_end_the_idleness_on_all():
+    async with pair() as (a, b), a, b:
+        await a.idle()
+        await a.send(numbered(0, 1))  # stays on a
+        await a.barrier(CheckpointBarrier(1))
+        await b.barrier(CheckpointBarrier(1))
+        await b.watermark(9)
+        assert isinstance((await anext(b))[1], Barrier)
+        await a.watermark(7)
+        assert await anext(b) == (None, Watermark(7, "orders"))
+
+
+@limited
+async def test_an_empty_batch_leaves_an_input_idle():
+    async with pair() as (a, b), a, b:
+        await a.idle()
+        await a.send(numbered(0, 0))
+        assert isinstance((await anext(b))[1], Data)
+        await b.watermark(5)
+        assert await anext(b) == (None, Watermark(5, "orders"))
+
+
+@limited
 async def test_a_stream_is_not_read_once_no_consumer_needs_rows():
     def endless():
         while True:
@@ -82,15 +106,28 @@ async def test_an_error_after_the_stop_is_raised_at_the_exit():
 
 
 @limited
-async def test_a_stopped_consumer_that_leaves_before_its_own_end_aborts_the_exchange():
+async def test_the_exit_of_a_stopped_consumer_waits_for_its_own_producer():
+    async def produce():
+        await anyio.wait_all_tasks_blocked()
+        await a.send(numbered(0, 4))
+        await a.end()
+
     async with pair() as (a, b), b:
-        async with a:
-            await a.watermark(1)
-            await b.watermark(1)
-            await anext(b)
+        await b.end()
+        async with anyio.create_task_group() as tasks, a:
+            tasks.start_soon(produce)
             a.stop_receiving()
-        with pytest.raises(ChannelClosedError):
-            await anext(b)
+        assert [rows_of(m.batch) async for _, m in b if isinstance(m, Data)] == [[1, 3]]
+
+
+@limited
+async def test_a_dismissed_consumer_needs_no_rows():
+    async with pair() as (a, b), b, a:
+        a.stop_receiving()
+        assert a.needs_rows
+        a.dismiss("b")
+        assert not a.needs_rows
+        await a.end()
 
 
 CONFIG = ShuffleConfig(window_bytes=600, target_frame_bytes=300, coalesce_bytes=1)
