@@ -150,6 +150,7 @@ class _StoredScans(Scans):
         downloads: dict[Part, Future[Selection]] = {}
         threads = RequestThreads(DOWNLOADS_MAX)
 
+        @passes_interrupts
         def request(parts: list[Part]) -> None:
             for part in parts:
                 downloads[part] = threads.submit(download, client, part, self._headers.headers)

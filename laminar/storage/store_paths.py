@@ -6,6 +6,7 @@ import logging
 import os
 from functools import lru_cache
 from typing import TypeAlias
+from urllib.parse import unquote, urlsplit
 
 from laminar.errors import ConfigError
 from laminar.storage.cloud.names import is_remote
@@ -25,10 +26,11 @@ def checked_store(store: object, argument: str = "store") -> str:
         raise ConfigError(
             f"{argument} must be a shared folder, or a URI like s3://bucket/folder, got {found}"
         )
-    if text.lower().startswith("file://"):
-        from urllib.request import url2pathname  # slow to import
-
-        text = url2pathname(text[len("file://") :])
+    if text.lower().startswith("file:"):
+        uri = urlsplit(text, allow_fragments=False)
+        if uri.netloc not in ("", "localhost") or not uri.path.startswith("/") or uri.query:
+            raise ConfigError(f"{argument} must be a path, or a URI like file:///mnt/shuffle")
+        text = unquote(uri.path)
     elif is_remote(text):
         from laminar.storage.cloud.clients import BUCKET_SCHEMES
 

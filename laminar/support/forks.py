@@ -24,6 +24,7 @@ FORK_DELAY_MAX_S: Final = 5.0
 """How long a fork waits for :func:`no_fork`. Other libraries' hooks may hold what that needs."""
 
 _CLOSING_METHODS: Final = frozenset({"close", "aclose"})
+_PF_FORKNOEXEC: Final = 0x40
 
 
 class HasDescriptor(Protocol):
@@ -117,6 +118,16 @@ def is_free(lock: Any) -> bool:
 def is_inherited(instance: object) -> bool:
     """Whether ``instance`` was passed to :func:`refuse_after_fork` in an ancestor process."""
     return id(instance) in _inherited_objects
+
+
+def is_fork() -> bool:
+    """Whether this process was forked, and has executed no program since. Only Linux can tell."""
+    try:
+        with open("/proc/self/stat", "rb") as file:
+            flags = int(file.read().rpartition(b")")[2].split()[6])
+    except OSError:
+        return False
+    return bool(flags & _PF_FORKNOEXEC)
 
 
 def unless_forked(clean_up: Callable[[], object]) -> Callable[[], None]:

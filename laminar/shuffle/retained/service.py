@@ -45,7 +45,12 @@ from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import RetainedStatistics
-from laminar.shuffle.stored.client import StoreFolder, delete_outputs, delete_shuffle
+from laminar.shuffle.stored.client import (
+    StoreFolder,
+    delete_outputs,
+    delete_shuffle,
+    share_credentials,
+)
 from laminar.storage.store_paths import StorePath
 from laminar.support.forks import refuse_after_fork
 from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
@@ -146,7 +151,8 @@ class RetainedOutputs:
 
     async def copy(self, source: ShuffleOutput, options: WriteOptions) -> ShuffleOutput:
         """Copy ``source`` to this node; see :meth:`laminar.Node.copy_output`."""
-        schema = require_handle(source).schema
+        (source,) = share_credentials([require_handle(source)], options.store)
+        schema = source.schema
         if options.owner is None and options.store is None:
             options = options._replace(owner=source.owner)
         async with self._writing(source.name, options, is_sorted=True) as output:
@@ -191,7 +197,7 @@ class RetainedOutputs:
 
     async def merge(self, outputs: Iterable[ShuffleOutput], options: WriteOptions) -> ShuffleOutput:
         """Merge ``outputs`` into one on this node; see :meth:`laminar.Node.merge_outputs`."""
-        sources = as_handle_list(outputs)
+        sources = share_credentials(as_handle_list(outputs), options.store)
         if not sources:
             raise ConfigError("merge_outputs needs at least one output")
         schema = ReadOptions.of(sources).schema  # also checks that they can be read together

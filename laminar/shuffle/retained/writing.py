@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from threading import Thread
+from typing import Final
 
 from laminar.arrow.buffer.partition_buffer import BufferPool
 from laminar.errors import ConfigError, SpillError
@@ -16,6 +18,10 @@ from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.stored.client import StoreFolder
 from laminar.shuffle.stored.output import StoredOutput
+from laminar.support.interrupts import is_interrupt
+
+INTERRUPTED_CLEAN_UP_S: Final = 3.0
+"""How long an interrupted write waits for the deletion of its objects."""
 
 
 def begin(store: OutputStore, name: str, options: WriteOptions, *, is_sorted: bool) -> Output:
@@ -60,8 +66,13 @@ def writing_blocking(
         yield output
         if options.store is not None:
             store.drop(output.id)
-    except BaseException:
-        abandon(store, output)
+    except BaseException as error:
+        if options.store is not None and is_interrupt(error):  # the store may not answer
+            clean_up = Thread(target=abandon, args=(store, output), daemon=True)
+            clean_up.start()
+            clean_up.join(INTERRUPTED_CLEAN_UP_S)
+        else:
+            abandon(store, output)
         raise
 
 

@@ -66,16 +66,26 @@ def check_shuffle_name(name: object) -> None:
 def with_credentials(
     outputs: Sequence[ShuffleOutput], store: StorePath | None
 ) -> list[ShuffleOutput]:
-    """Give the handles in ``store`` its credentials. Raises ``ConfigError`` if it has none."""
+    """Like :func:`share_credentials`, but raise ``ConfigError`` if ``store`` is the wrong one."""
     if store is None:
         return list(outputs)
-    uri = checked_store(store)
-    name = without_secrets(uri)
+    name = without_secrets(checked_store(store))
     stores = {output.store for output in outputs} - {None}
     if stores and name not in stores:
         raise ConfigError(
             f"store is {name}, but the outputs are in {stores.pop()}: pass that store, or omit it"
         )
+    return share_credentials(outputs, store)
+
+
+def share_credentials(
+    outputs: Sequence[ShuffleOutput], store: StorePath | StoreFolder | None
+) -> list[ShuffleOutput]:
+    """Give those handles that are in ``store`` its credentials."""
+    if store is None:
+        return list(outputs)
+    uri = store.store if isinstance(store, StoreFolder) else checked_store(store)
+    name = without_secrets(uri)
     return [
         output._with_index(output._index._replace(store=uri))
         if output._index and output.store == name

@@ -7,6 +7,7 @@ identity as the SDK that uploads. Each of them alone would ignore some settings.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -38,6 +39,7 @@ from laminar.storage.cloud.tokens import (
     provide_azure_token,
     provide_google_token,
 )
+from laminar.support.forks import is_fork
 from laminar.support.redaction import with_escaped_password, without_secrets
 
 if TYPE_CHECKING:
@@ -82,6 +84,17 @@ _ICEBERG_NAMES: Final = {
 }
 
 _obstore_pids: set[int] = set()
+
+
+def _note_inherited_obstore() -> None:
+    """In a fork: the parent's own code may have used ``obstore``, without a claim."""
+    if "obstore" in sys.modules:
+        _obstore_pids.add(os.getppid())
+
+
+os.register_at_fork(after_in_child=_note_inherited_obstore)
+if is_fork():  # before this module was imported
+    _note_inherited_obstore()
 
 
 class S3Address(NamedTuple):

@@ -9,6 +9,7 @@ import anyio
 import pytest
 
 import laminar
+from laminar.shuffle.retained import writing
 from laminar.shuffle.stored import upload
 from laminar.shuffle.stored.client import StoreClient
 from tests.node.clusters import cluster
@@ -31,6 +32,21 @@ os.link = link
 upload.UPLOADS_MAX = 1
 rows = pa.table({"id": np.random.default_rng(0).integers(1 << 63, size=3 << 20)})
 laminar.write_shuffle("orders", rows, by="id", store=sys.argv[1])
+"""
+
+
+FORK_AFTER_OWN_OBSTORE = """
+import os, signal, sys
+import obstore.store, pyarrow as pa, laminar
+
+if sys.argv[2] == "loaded":
+    import laminar.storage.cloud.clients
+obstore.store.MemoryStore().put("starts the threads of obstore", b"")
+if not os.fork():
+    signal.alarm(60)
+    laminar.write_shuffle("s", pa.table({"id": [1]}), store=sys.argv[1])
+    os._exit("laminar.storage.cloud.s3_bucket" not in sys.modules)
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
@@ -99,6 +115,42 @@ async def test_a_cancelled_write_leaves_nothing(monkeypatch, tmp_path):
     assert not files(tmp_path)
 
 
+def test_an_interrupted_write_does_not_wait_for_a_silent_store(monkeypatch, tmp_path):
+    released, deleted = threading.Event(), threading.Event()
+
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(StoreClient, "write", lambda *_: released.wait())
+    monkeypatch.setattr(upload, "wait", interrupt)
+    monkeypatch.setattr(upload, "delete_objects", lambda *_: released.wait() and deleted.set())
+    monkeypatch.setattr(writing, "INTERRUPTED_CLEAN_UP_S", 0.01)
+    with pytest.raises(KeyboardInterrupt):
+        laminar.write_shuffle("s", table(5), store=tmp_path)
+    released.set()
+    assert deleted.wait(30)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells that a process is a fork")
+@pytest.mark.parametrize("clients", ["loaded", "not loaded"])
+def test_a_fork_avoids_the_obstore_that_its_parent_has_used_itself(monkeypatch, clients):
+    monkeypatch.setenv("AWS_REGION", "us-east-1")
+    with S3Server() as server:
+        store = f"s3://key:secret@lake/x?scheme=http&endpoint_override={server.url[7:]}"
+        subprocess.run([sys.executable, "-c", FORK_AFTER_OWN_OBSTORE, store, clients], check=True)
+        assert len(server.objects) == 1
+
+
+def test_a_file_uri_names_an_absolute_local_path(tmp_path):
+    for prefix in ("file:", "file://", "file://localhost"):
+        output = laminar.write_shuffle("s", table(5), store=f"{prefix}{tmp_path}/a%20b")
+        assert output.store == str(tmp_path / "a b")
+    for store in ("file://host/folder", "file:folder"):
+        with pytest.raises(laminar.ConfigError, match="file:///mnt/shuffle"):
+            laminar.write_shuffle("s", table(5), store=store)
+
+
 def test_a_read_times_out_and_a_closed_reader_raises(monkeypatch, tmp_path):
     output, released = laminar.write_shuffle("s", table(5), store=tmp_path), threading.Event()
     with laminar.read_shuffle(output) as reader:
@@ -127,3 +179,25 @@ def test_a_handle_has_no_credentials(monkeypatch):
             laminar.read_shuffle(output, store="s3://key:secret@other")
         laminar.drop_outputs(output, store=store)
         assert not server.objects
+
+
+async def test_a_copy_and_a_merge_read_their_sources_with_the_credentials_of_store(monkeypatch):
+    monkeypatch.setenv("AWS_REGION", "us-east-1")
+    read, read_stores = StoreClient.read, set()
+
+    def recording_read(client, place, *arguments):
+        read_stores.add(place.store)
+        assert "secret" in place.store  # or the client would look for other credentials
+        return read(client, place, *arguments)
+
+    monkeypatch.setattr(StoreClient, "read", recording_read)
+    with S3Server() as server:
+        store = f"s3://key:secret@lake/x?scheme=http&endpoint_override={server.url[7:]}"
+        async with cluster("a") as [node]:
+            written = await node.write_shuffle("s", table(5), store=store)
+            output = pickle.loads(pickle.dumps(written))
+            copy = await node.copy_output(output, store=store)
+            merged = await node.merge_outputs([output], store=store)
+        assert read_stores == {store}
+        for result in (copy, merged):
+            assert laminar.read_shuffle(result).read_all() == table(5)
