@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future, wait
 from functools import cache
+from threading import Event
 from typing import Final
 
 import pyarrow as pa
@@ -41,6 +42,7 @@ from laminar.shuffle.stored.client import (
 )
 from laminar.shuffle.stored.download import DOWNLOADS_MAX, download
 from laminar.storage.cloud.request_threads import RequestThreads
+from laminar.storage.cloud.retries import no_retries_once
 from laminar.storage.store_paths import StorePath, checked_store
 from laminar.support.interrupts import WAIT_S, passes_interrupts
 
@@ -124,6 +126,12 @@ def _outputs_of(_pid: int) -> OutputStore:
     return OutputStore(NodeId(""), incarnation=lambda: 0, token=os.urandom(8))
 
 
+@cache
+def _download_threads(_pid: int) -> RequestThreads:
+    """All reads share these threads, because starting one costs as much as a small request."""
+    return RequestThreads(DOWNLOADS_MAX)
+
+
 def _require_stored(outputs: list[ShuffleOutput], function: str) -> None:
     for output in outputs:
         if output._index is None:
@@ -148,12 +156,16 @@ class _StoredScans(Scans):
         decoder = DeliveryDecoder(self.schema, concatenator, self._headers, lambda _: True)
         client = _outputs_of(os.getpid()).client
         downloads: dict[Part, Future[Selection]] = {}
-        threads = RequestThreads(DOWNLOADS_MAX)
+        threads, has_ended = _download_threads(os.getpid()), Event()
+
+        def fetch(part: Part) -> Selection:
+            with no_retries_once(has_ended.is_set):
+                return download(client, part, self._headers.headers)
 
         @passes_interrupts
         def request(parts: list[Part]) -> None:
             for part in parts:
-                downloads[part] = threads.submit(download, client, part, self._headers.headers)
+                downloads[part] = threads.submit(fetch, part)
 
         try:
             while not (plan.done or plan.lost):
@@ -171,7 +183,9 @@ class _StoredScans(Scans):
                     plan.resolve(part, self._result(future))
                 raise output_lost_error(outputs, plan.lost)
         finally:
-            threads.close(wait=False)
+            has_ended.set()
+            for future in downloads.values():
+                future.cancel()
 
     def _result(self, future: Future[Selection]) -> Selection:
         deadline = time.monotonic() + self._timeout_s
