@@ -174,11 +174,18 @@ class JobExchange:
                 self._next_barrier = CheckpointId(0)
             if message.is_last:
                 self._is_past_last = True
-                # In a job that will continue, the end of an input says nothing about event time.
-                self._exchange._aligner.ends_advance = self._participant.finishes
-        elif self._is_past_last and isinstance(message, Data) and message.batch.num_rows:
-            self._participant.trailing.unprepared[self._exchange.channel] += message.batch.num_rows
+                self._exchange._aligner.ends_advance = self._participant.ends_release_watermarks
+        elif self._is_past_last:
+            self._participant.trailing.delivered(message)
         return peer, message
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all inputs are idle, and the loop has handled their rows.
+
+        An operator with several exchanges excludes an idle one from the minimum of the watermarks.
+        """
+        return self._exchange._aligner.all_inputs_are_idle and not self._in_flight
 
     def forward(self, *downstream: JobExchange) -> AsyncIterator[Aligned]:
         """Iterate over this exchange, and forward its barriers, watermarks and end.
@@ -288,8 +295,8 @@ class Source:
     """One node's input to an exchange; created by :meth:`JobExchange.source`.
 
     Barriers are injected between calls of :meth:`send`, and while the source is idle. Leaving the
-    block makes the source :meth:`idle`. It then waits until all sources of the job have been read,
-    and for the last checkpoint's barrier, after which the exchange ends.
+    block makes the source idle on all its exchanges. It then waits until all sources of the job
+    have been read, and for the last checkpoint's barrier, after which the exchange ends.
     """
 
     def __init__(
@@ -304,8 +311,6 @@ class Source:
         self._torn = False
         """Whether a batch has been sent to only some of its nodes."""
         self._ended = anyio.Event()
-        self._idles_at_end = participant.finishes
-        """Otherwise the next run continues this source, whose rows must not be late then."""
 
     async def __aenter__(self) -> Self:
         self._participant.open_source(self._exchange.name, self._inject)
@@ -318,8 +323,10 @@ class Source:
         traceback: TracebackType | None,
     ) -> None:
         if exc_type is None:
-            if self._idles_at_end:
-                await self.idle()
+            if self._participant.ends_release_watermarks:
+                async with self._turn:
+                    for exchange in self._all:
+                        await exchange.idle()
             self._participant.close_source(self._exchange.name)
             await self._ended.wait()
 
@@ -356,10 +363,9 @@ class Source:
             await self._exchange.watermark(timestamp)
 
     async def idle(self) -> None:
-        """Declare the source idle on all its exchanges; see :meth:`laminar.Exchange.idle`."""
+        """See :meth:`laminar.Exchange.idle`."""
         async with self._turn:
-            for exchange in self._all:
-                await exchange.idle()
+            await self._exchange.idle()
 
     def _check_whole(self) -> None:
         if self._torn:

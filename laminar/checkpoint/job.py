@@ -266,7 +266,7 @@ class Job:
                     tasks,
                     left,
                     self._report,
-                    finishes=self._config.finishes,
+                    ends_release_watermarks=self._config.finishes,
                 )
                 self._participant, self._scope = participant, tasks.cancel_scope
                 self._report()

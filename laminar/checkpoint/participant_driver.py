@@ -37,11 +37,12 @@ class ParticipantDriver:
         transactions: Mapping[str, Sequence[Json]],
         changed: Callable[[], None],
         *,
-        finishes: bool = True,
+        ends_release_watermarks: bool = True,
     ) -> None:
         """``changed`` is called when there is something new to report."""
-        self.finishes = finishes
-        """See :attr:`~laminar.JobConfig.finishes`."""
+        self.ends_release_watermarks = ends_release_watermarks
+        """Whether a source or an input that has ended stops holding back the watermark. It must not
+        if a later run continues the source, whose rows would then be late."""
         self.node = node
         self.epoch = epoch
         self.sinks: dict[str, Commit] = {}

@@ -146,6 +146,11 @@ class BarrierAligner(Generic[Item]):
         """Whether :meth:`take` has nothing to return."""
         return not any(source.held and not source.blocked for source in self._runnable.values())
 
+    @property
+    def all_inputs_are_idle(self) -> bool:
+        """Whether no live input holds back the watermark."""
+        return self._idle_inputs.issuperset(self._live)
+
     def holds_back(self, peer: NodeId) -> bool:
         """Whether an item of ``peer`` would wait for a barrier, or for its readmission."""
         source = self._live.get(peer)

@@ -146,6 +146,50 @@ async def test_trailing_rows_beside_the_sink_of_another_stage_cause_only_a_warni
 
 
 @scenario
+async def test_a_watermark_after_the_last_barrier_of_a_sink_causes_a_warning(cluster):
+    async def first(rows, results):
+        async for _, message in rows:
+            if isinstance(message, Barrier):
+                await results.barrier(message)
+        await results.watermark(2**63 - 1)
+        await results.end()
+
+    with patch.object(trailing_rows._log, "warning") as warning:
+        await cluster.run_all(dict.fromkeys(NAMES, two_stages(first, writer([]))))
+    assert warning.call_count == len(NAMES)
+    assert "a watermark followed the last barrier" in warning.call_args.args[0]
+
+
+@scenario
+async def test_an_exchange_is_idle_once_all_of_its_sources_have_finished(cluster):
+    observed = []
+
+    async def read_slowly(rows):
+        async with rows.source() as source:
+            for timestamp in range(2):
+                await anyio.sleep(5)  # in virtual time
+                await source.watermark(timestamp)
+            await anyio.sleep(5)
+
+    async def work(epoch):
+        async with (
+            epoch.exchange("bounded", ["n"]) as bounded,
+            epoch.exchange("live", ["n"]) as live,
+            anyio.create_task_group() as tasks,
+        ):
+            assert not bounded.is_idle
+            tasks.start_soon(read, epoch, bounded)
+            tasks.start_soon(collect, bounded, [])
+            tasks.start_soon(read_slowly, live)
+            async for _, message in live:
+                if isinstance(message, Watermark):
+                    observed.append((bounded.is_idle, live.is_idle))
+
+    await cluster.run_all(dict.fromkeys(NAMES, work))
+    assert observed == [(True, False)] * 2 * len(NAMES)
+
+
+@scenario
 async def test_a_sink_may_prepare_trailing_rows_after_its_loop(cluster):
     committed = []
     work = two_stages(send_after_loop, writer(committed, prepares_after_loop=True))
@@ -226,7 +270,7 @@ async def test_a_node_that_does_not_consume_an_exchange_cannot_forward_it(cluste
 
 
 @scenario
-async def test_a_local_stage_without_a_split_can_declare_its_output_idle(cluster):
+async def test_a_high_watermark_releases_the_local_stage_of_a_source_without_a_split(cluster):
     received = []
 
     async def work(epoch):
@@ -238,7 +282,7 @@ async def test_a_local_stage_without_a_split_can_declare_its_output_idle(cluster
             tasks.start_soon(only_forward, rows, results)
             tasks.start_soon(collect, results, received)
             async with rows.source() as source:
-                await (source.watermark(7) if epoch.node == "a" else results.idle())
+                await source.watermark(7 if epoch.node == "a" else 2**63 - 1)
 
     await cluster.run_all(dict.fromkeys(NAMES, work))
     events = [message for message in received if isinstance(message, Watermark | Barrier)]

@@ -42,7 +42,7 @@ TURNS_MAX = 200_000
 @dataclass(frozen=True)
 class Stage:
     kind: Literal["local", "map", "window", "total"]
-    """A local stage passes on the rows of its own node's source."""
+    """A local stage passes on the rows of its own node's source, but not its idleness."""
     keys: int
     width: int
     uses_forward: bool
@@ -90,9 +90,10 @@ def engine_of(seed, nodes):
     if has_trailing_rows:
         stages[-1] = replace(stages[-1], uses_forward=False)
     rescales = [(rng.uniform(0, 4), subset(rng, nodes)) for _ in range(rng.choice((0, 1, 3)))]
+    idle_splits = [split for split in range(len(lengths)) if rng.random() < 0.3]
     return Engine(
         lengths=lengths,
-        idle_splits=frozenset(split for split in range(len(lengths)) if rng.random() < 0.3),
+        idle_splits=frozenset(() if kinds[0] == "local" else idle_splits),
         stages=tuple(stages),
         has_trailing_rows=has_trailing_rows,
         pause_s=rng.choice((0.0, 0.05, 0.3)),
@@ -257,6 +258,8 @@ async def read(world, epoch, rows):
                     await source.send(to_batch([row]), {str(split): time + 1})
                     await anyio.sleep(engine.pause_s)
             await source.watermark(time + 1)
+        if first.kind == "local":  # as the guide advises
+            await source.watermark(max(engine.lengths))
         for split in sorted(engine.idle_splits.intersection(splits)):
             if f"tail {split}" not in epoch.positions:
                 world.events.add("idle source")

@@ -10,9 +10,17 @@ from tests.job_simulation.world import Violation
 from tests.simulation.test_planted_bugs import plant
 
 BUGS = {
-    "trailing rows are lost": (TrailingRows.check, "if channel in self._sinks:", "if False:"),
-    "a finished source holds the watermark": (Source.__aexit__, "await self.idle()", "pass"),
-    "idleness is not forwarded": (_Forwarder._forward, "await output.idle()", "pass"),
+    "trailing rows are lost": (
+        TrailingRows.check,
+        "if channel in self._sink_by_channel:",
+        "if False:",
+    ),
+    "a finished source holds the watermark": (Source.__aexit__, "await exchange.idle()", "pass"),
+    "a watermark is not forwarded": (
+        _Forwarder._forward,
+        "await output.watermark(message.timestamp)",
+        "pass",
+    ),
 }
 
 

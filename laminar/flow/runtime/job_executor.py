@@ -57,6 +57,8 @@ class Runtime:
 
         ``neighbours`` is the number of workers on this machine, including this one.
         """
+        # Each source sends a final watermark, and the stages need the minimum of those.
+        epoch._participant.ends_release_watermarks = False
         self._guard = MemoryGuard(neighbours, self._sizes)
         self._states = dict(self._kept)
         plan, nodes = self._plan, sorted(epoch.nodes)

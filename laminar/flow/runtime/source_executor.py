@@ -50,7 +50,6 @@ class SourceRun:
         ordered = reader.stage.source.ordered
         with closing(ReadAhead(read, ordered=ordered, until_idle=reader.stops_early)) as items:
             async with first.source(*others) as source:
-                source._idles_at_end = False  # stages need the minimum of the final watermarks
                 await self._send(source, reader.start())
                 while not (reader.ended or reader.is_caught_up):
                     if reader.should_pause():
