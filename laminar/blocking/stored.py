@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import Future, wait
-from functools import cache
+from contextlib import closing, suppress
+from functools import cache, lru_cache
 from threading import Event
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import pyarrow as pa
 
@@ -35,6 +37,7 @@ from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.retained.writing import write_blocking
 from laminar.shuffle.statistics import StoreStatistics
 from laminar.shuffle.stored.client import (
+    OPEN_BUCKETS_MAX,
     StoreFolder,
     delete_outputs,
     delete_shuffle,
@@ -44,6 +47,7 @@ from laminar.shuffle.stored.download import DOWNLOADS_MAX, download
 from laminar.storage.cloud.request_threads import RequestThreads
 from laminar.storage.cloud.retries import no_retries_once
 from laminar.storage.store_paths import StorePath, checked_store
+from laminar.support.forks import inherited_error
 from laminar.support.interrupts import WAIT_S, passes_interrupts
 
 PREFETCH_BYTES: Final = NetworkMemory.of(ShuffleConfig()).prefetch_bytes // 2
@@ -126,9 +130,12 @@ def _outputs_of(_pid: int) -> OutputStore:
     return OutputStore(NodeId(""), incarnation=lambda: 0, token=os.urandom(8))
 
 
-@cache
-def _download_threads(_pid: int) -> RequestThreads:
-    """All reads share these threads, because starting one costs as much as a small request."""
+@lru_cache(OPEN_BUCKETS_MAX)
+def _download_threads(_pid: int, _stores: frozenset[str]) -> RequestThreads:
+    """Reads share threads, because starting one costs as much as a small request.
+
+    Each store has its own threads, so that its outage does not delay the reads of another store.
+    """
     return RequestThreads(DOWNLOADS_MAX)
 
 
@@ -148,15 +155,36 @@ class _StoredScans(Scans):
         super().__init__(options.schema)
         self._options, self._timeout_s = options, timeout_s
         self._headers = HeaderCache(4 * PREFETCH_BYTES)
+        self._passes: WeakKeyDictionary[Generator[pa.RecordBatch, None, None], None]
+        self._passes = WeakKeyDictionary()
+
+    def close(self) -> None:
+        super().close()
+        for reference in self._passes.keyrefs():
+            if (batches := reference()) is not None:
+                with suppress(ValueError):  # it runs in another thread, and will notice the close
+                    batches.close()
 
     def _scan(self) -> Iterator[pa.RecordBatch]:
+        batches, pid = self._download_and_decode(), os.getpid()
+        self._passes[batches] = None
+        with closing(batches):
+            for batch in batches:
+                self._check_open()
+                yield batch
+                if os.getpid() != pid:  # a fork lacks the threads of the downloads
+                    raise inherited_error("reader")
+        self._check_open()  # close() ends a pass early
+
+    def _download_and_decode(self) -> Generator[pa.RecordBatch, None, None]:
         outputs = self._options.outputs
         plan = ReadPlan(outputs, self._options.wanted, PREFETCH_BYTES)
         concatenator = Concatenator(self.schema)
         decoder = DeliveryDecoder(self.schema, concatenator, self._headers, lambda _: True)
         client = _outputs_of(os.getpid()).client
         downloads: dict[Part, Future[Selection]] = {}
-        threads, has_ended = _download_threads(os.getpid()), Event()
+        stores = frozenset(output._index.store for output in outputs if output._index)
+        threads, has_ended = _download_threads(os.getpid(), stores), Event()
 
         def fetch(part: Part) -> Selection:
             with no_retries_once(has_ended.is_set):
@@ -174,9 +202,7 @@ class _StoredScans(Scans):
                 plan.resolve(part, self._result(downloads.pop(part)))
                 deliveries = plan.take()
                 request(plan.to_request(PREFETCH_BYTES))
-                for batch in decoder.decode(deliveries, plan.lost):
-                    self._check_open()
-                    yield batch
+                yield from decoder.decode(deliveries, plan.lost)
             if plan.lost:
                 request(plan.existence_checks())
                 for part, future in downloads.items():

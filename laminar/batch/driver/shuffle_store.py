@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import Final
 
 import anyio
 import anyio.to_thread
 
 from laminar.errors import StoreError
-from laminar.shuffle.stored.client import StoreFolder, create_shuffle, delete_shuffle
+from laminar.shuffle.stored.client import (
+    StoreFolder,
+    create_shuffle,
+    delete_shuffle,
+    delete_shuffle_until_cancelled,
+    until_cancelled,
+)
 from laminar.storage.cloud.retries import no_retries_once
 from laminar.storage.store_paths import StorePath
 
@@ -35,20 +41,26 @@ async def job_folder(place: StoreFolder | None, warn: Callable[[str], None]) -> 
     if place is None:
         yield
         return
-    has_failed = True
 
-    def delete() -> None:
-        give_up_at = time.monotonic() + (FAILED_JOB_RETRIES_S if has_failed else math.inf)
-        with no_retries_once(lambda: time.monotonic() > give_up_at):
-            delete_shuffle(place)
-
-    await anyio.to_thread.run_sync(create_shuffle, place)
-    try:
-        yield
-        has_failed = False
-    finally:
+    @contextmanager
+    def warning_of_failure() -> Iterator[None]:
         try:
-            with anyio.CancelScope(shield=True):
-                await anyio.to_thread.run_sync(delete)
+            yield
         except StoreError as error:
             warn(f"warning: delete the job's shuffled rows in {place.folder}: {error}")
+
+    await until_cancelled(partial(create_shuffle, place))
+    try:
+        yield
+        with warning_of_failure():
+            await delete_shuffle_until_cancelled(place)
+    except BaseException:
+        with anyio.CancelScope(shield=True), warning_of_failure():
+            await anyio.to_thread.run_sync(_delete_with_few_retries, place)
+        raise
+
+
+def _delete_with_few_retries(place: StoreFolder) -> None:
+    give_up_at = time.monotonic() + FAILED_JOB_RETRIES_S
+    with no_retries_once(lambda: time.monotonic() > give_up_at):
+        delete_shuffle(place)

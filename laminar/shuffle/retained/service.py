@@ -48,8 +48,9 @@ from laminar.shuffle.statistics import RetainedStatistics
 from laminar.shuffle.stored.client import (
     StoreFolder,
     delete_outputs,
-    delete_shuffle,
+    delete_shuffle_until_cancelled,
     share_credentials,
+    until_cancelled,
 )
 from laminar.storage.store_paths import StorePath
 from laminar.support.forks import refuse_after_fork
@@ -302,7 +303,7 @@ class RetainedOutputs:
         place = None if store is None else StoreFolder.of(store, name)
         await self._free(self.store.list_outputs(name))
         if place is not None:
-            await in_thread(partial(delete_shuffle, place), None, abandons=True)
+            await delete_shuffle_until_cancelled(place)
         if name and (others := set(nodes) - {self.store.node}):
             await drop_remote_shuffle(self.fetcher, name, others)
 
@@ -323,7 +324,7 @@ class RetainedOutputs:
             if output.node == self.store.node:
                 await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
         if stored:
-            await in_thread(partial(delete_outputs, stored), None, abandons=True)
+            await until_cancelled(partial(delete_outputs, stored))
         if remote := [output for output in outputs if output.node not in (self.store.node, "")]:
             await drop_remote_outputs(self.fetcher, remote)
 

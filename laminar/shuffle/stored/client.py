@@ -11,19 +11,21 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from collections.abc import Iterable, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache, partial
 from pathlib import Path
-from threading import Lock
-from typing import TYPE_CHECKING, Final, NamedTuple
+from threading import Event, Lock
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import pyarrow as pa
 
 from laminar.errors import ConfigError
+from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.statistics import StoreStatistics
 from laminar.storage.cloud.environment import client_context
 from laminar.storage.cloud.names import is_remote
+from laminar.storage.cloud.retries import no_retries_once
 from laminar.storage.local.disk import failing_as
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Data
@@ -35,6 +37,8 @@ if TYPE_CHECKING:
 
     from laminar.storage.cloud.bucket_store import BucketStore
     from laminar.storage.cloud.object_store import ObjectStore
+
+T = TypeVar("T")
 
 FOLDER_PREFIX: Final = "laminar-shuffle-"
 OPEN_BUCKETS_MAX: Final = 32
@@ -167,9 +171,38 @@ def delete_outputs(outputs: Iterable[ShuffleOutput]) -> None:
 
 def delete_shuffle(place: StoreFolder) -> None:
     """Delete all objects of a shuffle, including those of writes that have not returned."""
+    _delete_listed(place, _list_objects(place))
+
+
+async def delete_shuffle_until_cancelled(place: StoreFolder) -> None:
+    """Like :func:`delete_shuffle`. A cancelled call deletes nothing that is written afterwards."""
+    names = await until_cancelled(partial(_list_objects, place))
+    await until_cancelled(partial(_delete_listed, place, names))
+
+
+async def until_cancelled(request: Callable[[], T]) -> T:
+    """Run ``request`` in a thread. A cancelled call returns at once, and ends its retries."""
+    has_returned = Event()
+
+    def run() -> T:
+        with no_retries_once(has_returned.is_set):
+            return request()
+
+    try:
+        return await in_thread(run, None, abandons=True)
+    finally:
+        has_returned.set()
+
+
+def _list_objects(place: StoreFolder) -> list[str]:
     store, prefix = _open(place)
     names = (name.removeprefix(prefix) for name in store.names(prefix))
-    delete_objects(place, filter(_OBJECT_NAME.fullmatch, names))
+    return list(filter(_OBJECT_NAME.fullmatch, names))
+
+
+def _delete_listed(place: StoreFolder, names: list[str]) -> None:
+    delete_objects(place, names)
+    store, _ = _open(place)
     if isinstance(store, FolderStore):
         store.remove_if_empty()
 

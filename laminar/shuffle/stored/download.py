@@ -24,7 +24,7 @@ from laminar.shuffle.stored.upload import NONCE
 from laminar.storage.cloud.request_threads import REQUESTS_AT_ONCE, all_results
 
 DOWNLOADS_MAX: Final = 64
-"""The parts that a node, or all readers without a node in one process, fetch at the same time."""
+"""The parts that a node, or the readers of one store without a node, fetch at the same time."""
 
 
 class _ByteRange(NamedTuple):

@@ -1,17 +1,21 @@
 """Invariant: a failed write or a drop affects no other output, and a drop leaves nothing."""
 
+import os
 import pickle
 import subprocess
 import sys
 import threading
+from contextlib import suppress
 
 import anyio
 import pytest
 
 import laminar
 from laminar.shuffle.retained import writing
-from laminar.shuffle.stored import upload
+from laminar.shuffle.stored import client, upload
 from laminar.shuffle.stored.client import StoreClient
+from laminar.storage.cloud.failures import Failure
+from laminar.storage.cloud.retries import with_retries
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import table
 from tests.shuffle.stored.test_stored_reads import random_rows
@@ -151,6 +155,109 @@ def test_a_file_uri_names_an_absolute_local_path(tmp_path):
             laminar.write_shuffle("s", table(5), store=store)
 
 
+@pytest.mark.every_loop
+async def test_a_cancelled_drop_spares_later_writes(monkeypatch, tmp_path):
+    started, written, listed = threading.Event(), threading.Event(), threading.Event()
+    list_objects, deleted = client._list_objects, []
+
+    def list_after_the_write(place):
+        started.set()
+        written.wait()
+        try:
+            return list_objects(place)
+        finally:
+            listed.set()
+
+    monkeypatch.setattr(client, "_list_objects", list_after_the_write)
+    monkeypatch.setattr(client, "delete_objects", lambda _, names: deleted.extend(names))
+    async with cluster("a") as [node]:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(lambda: node.drop_shuffle("s", store=tmp_path))
+            await anyio.to_thread.run_sync(started.wait)
+            tasks.cancel_scope.cancel()
+        await node.write_shuffle("s", table(5), store=tmp_path)
+        written.set()
+        await anyio.to_thread.run_sync(listed.wait)
+    assert deleted == []
+
+
+async def test_a_cancelled_request_is_not_repeated():
+    has_failed, has_ended = threading.Event(), threading.Event()
+
+    def busy():
+        has_failed.set()
+        raise OSError("503")
+
+    def request():
+        with suppress(OSError):
+            with_retries("s3://cancelled", busy, lambda _: Failure.BUSY)
+        has_ended.set()
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(client.until_cancelled, request)
+        await anyio.to_thread.run_sync(has_failed.wait)
+        tasks.cancel_scope.cancel()
+    assert await anyio.to_thread.run_sync(has_ended.wait, 30)
+
+
+def test_closing_a_reader_ends_the_retries_of_its_prefetches(monkeypatch, tmp_path):
+    outputs = [laminar.write_shuffle("s", table(5), store=tmp_path) for _ in range(2)]
+    read, has_failed, has_ended = StoreClient.read, threading.Event(), threading.Event()
+
+    def busy():
+        has_failed.set()
+        raise OSError("503")
+
+    def read_only_the_first(self, place, name, *arguments):
+        if name.startswith(outputs[0]._location.id.hex()):
+            return read(self, place, name, *arguments)
+        try:
+            return with_retries("s3://closed", busy, lambda _: Failure.BUSY)
+        finally:
+            has_ended.set()
+
+    monkeypatch.setattr(StoreClient, "read", read_only_the_first)
+    with laminar.read_shuffle(outputs) as reader:
+        reader.read_next_batch()
+        has_failed.wait()
+    assert has_ended.wait(30)
+    with pytest.raises(laminar.ClosedError):
+        reader.read_next_batch()
+
+
+def test_a_silent_store_does_not_delay_the_reads_of_another(monkeypatch, tmp_path):
+    silent, healthy = (laminar.write_shuffle("s", table(5), store=tmp_path / n) for n in "ab")
+    read, released = StoreClient.read, threading.Event()
+
+    def read_unless_silent(self, place, *arguments):
+        if place.store == silent.store:
+            released.wait()
+        return read(self, place, *arguments)
+
+    monkeypatch.setattr(StoreClient, "read", read_unless_silent)
+    monkeypatch.setattr("laminar.blocking.stored.DOWNLOADS_MAX", 1)
+    try:
+        with pytest.raises(TimeoutError):
+            laminar.read_shuffle(silent, timeout_s=0.05).read_all()
+        assert laminar.read_shuffle(healthy, timeout_s=30).read_all() == table(5)
+    finally:
+        released.set()
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
+def test_a_fork_cannot_continue_the_read_of_its_parent(tmp_path):
+    outputs = [laminar.write_shuffle("s", table(5), store=tmp_path) for _ in range(2)]
+    with laminar.read_shuffle(outputs) as reader:
+        reader.read_next_batch()
+        if not (child := os.fork()):
+            try:
+                reader.read_all()
+            finally:
+                os._exit(not isinstance(sys.exception(), laminar.ClosedError))
+        assert os.waitpid(child, 0)[1] == 0
+        assert reader.read_all() == table(5)
+
+
 def test_a_read_times_out_and_a_closed_reader_raises(monkeypatch, tmp_path):
     output, released = laminar.write_shuffle("s", table(5), store=tmp_path), threading.Event()
     with laminar.read_shuffle(output) as reader:
@@ -185,10 +292,10 @@ async def test_a_copy_and_a_merge_read_their_sources_with_the_credentials_of_sto
     monkeypatch.setenv("AWS_REGION", "us-east-1")
     read, read_stores = StoreClient.read, set()
 
-    def recording_read(client, place, *arguments):
+    def recording_read(self, place, *arguments):
         read_stores.add(place.store)
         assert "secret" in place.store  # or the client would look for other credentials
-        return read(client, place, *arguments)
+        return read(self, place, *arguments)
 
     monkeypatch.setattr(StoreClient, "read", recording_read)
     with S3Server() as server:
