@@ -168,12 +168,11 @@ class _StoredScans(Scans):
     def _scan(self) -> Iterator[pa.RecordBatch]:
         batches, pid = self._download_and_decode(), os.getpid()
         self._passes[batches] = None
-        with closing(batches):
-            for batch in batches:
+        with closing(batches), suppress(StopIteration):
+            while os.getpid() == pid:
                 self._check_open()
-                yield batch
-                if os.getpid() != pid:  # a fork lacks the threads of the downloads
-                    raise inherited_error("reader")
+                yield next(batches)  # a variable would keep the batch after close()
+            raise inherited_error("reader")  # a fork lacks the threads of the downloads
         self._check_open()  # close() ends a pass early
 
     def _download_and_decode(self) -> Generator[pa.RecordBatch, None, None]:
