@@ -37,7 +37,6 @@ from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.retained.writing import write_blocking
 from laminar.shuffle.statistics import StoreStatistics
 from laminar.shuffle.stored.client import (
-    OPEN_BUCKETS_MAX,
     StoreFolder,
     delete_outputs,
     delete_shuffle,
@@ -52,6 +51,9 @@ from laminar.support.interrupts import WAIT_S, passes_interrupts
 
 PREFETCH_BYTES: Final = NetworkMemory.of(ShuffleConfig()).prefetch_bytes // 2
 """As much as one read of a node with the default settings."""
+
+THREAD_POOLS_MAX: Final = 4
+"""The idle download threads of so many stores are kept."""
 
 
 @passes_interrupts
@@ -130,7 +132,7 @@ def _outputs_of(_pid: int) -> OutputStore:
     return OutputStore(NodeId(""), incarnation=lambda: 0, token=os.urandom(8))
 
 
-@lru_cache(OPEN_BUCKETS_MAX)
+@lru_cache(THREAD_POOLS_MAX)
 def _download_threads(_pid: int, _stores: frozenset[str]) -> RequestThreads:
     """Reads share threads, because starting one costs as much as a small request.
 

@@ -179,14 +179,6 @@ class JobExchange:
             self._participant.trailing.delivered(message)
         return peer, message
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether all inputs are idle, and the loop has handled their rows.
-
-        An operator with several exchanges excludes an idle one from the minimum of the watermarks.
-        """
-        return self._exchange._aligner.all_inputs_are_idle and not self._in_flight
-
     def forward(self, *downstream: JobExchange) -> AsyncIterator[Aligned]:
         """Iterate over this exchange, and forward its barriers, watermarks and end.
 

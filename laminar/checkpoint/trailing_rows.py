@@ -74,7 +74,8 @@ class TrailingRows:
         for channel in sorted(self._with_watermark & self._sink_by_channel.keys()):
             _log.warning(
                 "a watermark followed the last barrier of the exchange %r, so the sink %r commits "
-                "no window that it closes: close all windows at the barrier whose is_last is true",
+                "no window that it closes. If there are windows, close all of them at the barrier "
+                "whose is_last is true",
                 channel,
                 self._sink_by_channel[channel],
             )

@@ -23,7 +23,6 @@ from laminar.wire.messages import (
     Data,
     End,
     Idle,
-    Resumed,
     SchemaChanged,
     Watermark,
 )
@@ -146,11 +145,6 @@ class BarrierAligner(Generic[Item]):
         """Whether :meth:`take` has nothing to return."""
         return not any(source.held and not source.blocked for source in self._runnable.values())
 
-    @property
-    def all_inputs_are_idle(self) -> bool:
-        """Whether no live input holds back the watermark."""
-        return self._idle_inputs.issuperset(self._live)
-
     def holds_back(self, peer: NodeId) -> bool:
         """Whether an item of ``peer`` would wait for a barrier, or for its readmission."""
         source = self._live.get(peer)
@@ -226,8 +220,6 @@ class BarrierAligner(Generic[Item]):
                 self._idle_inputs.add(peer)
                 return self._advance()
             self._idle_inputs.discard(peer)
-            if type(message) is Resumed:
-                return []
             if source.watermark is None or message.timestamp > source.watermark:
                 source.watermark = message.timestamp
             return self._advance()

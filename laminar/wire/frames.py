@@ -100,9 +100,7 @@ class Flag:
     """The body is compressed; see ``docs/design/compression.md``."""
     IDLE: Final = 8
     """On a WATERMARK: the sender is idle. Releases before 0.7.0 ignore the flag."""
-    RESUMED: Final = 16
-    """On a WATERMARK: the sender is no longer idle. Releases before 0.7.0 ignore the flag."""
-    NO_ROWS: Final = 32
+    NO_ROWS: Final = 16
     """On a CREDIT: the consumer needs no more rows. Releases before 0.7.0 ignore the flag."""
 
 

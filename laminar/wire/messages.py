@@ -85,8 +85,8 @@ class Watermark:
     channel: str = DEFAULT_CHANNEL
 
 
-class Activity(Watermark):
-    """Tells an exchange whether the sender holds back its watermark.
+class Idle(Watermark):
+    """The sender does not hold back an exchange's watermark until it sends a watermark again.
 
     The timestamp is the lowest one, so the message is also true as a plain watermark.
     """
@@ -95,18 +95,6 @@ class Activity(Watermark):
 
     def __init__(self, channel: str = DEFAULT_CHANNEL) -> None:
         super().__init__(-(2**63), channel)
-
-
-class Idle(Activity):
-    """The sender does not hold back the watermark, until its next ``Resumed`` or watermark."""
-
-    __slots__ = ()
-
-
-class Resumed(Activity):
-    """The sender was idle, and is about to send rows."""
-
-    __slots__ = ()
 
 
 @dataclass(slots=True, unsafe_hash=True)

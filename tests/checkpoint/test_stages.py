@@ -161,35 +161,6 @@ async def test_a_watermark_after_the_last_barrier_of_a_sink_causes_a_warning(clu
 
 
 @scenario
-async def test_an_exchange_is_idle_once_all_of_its_sources_have_finished(cluster):
-    observed = []
-
-    async def read_slowly(rows):
-        async with rows.source() as source:
-            for timestamp in range(2):
-                await anyio.sleep(5)  # in virtual time
-                await source.watermark(timestamp)
-            await anyio.sleep(5)
-
-    async def work(epoch):
-        async with (
-            epoch.exchange("bounded", ["n"]) as bounded,
-            epoch.exchange("live", ["n"]) as live,
-            anyio.create_task_group() as tasks,
-        ):
-            assert not bounded.is_idle
-            tasks.start_soon(read, epoch, bounded)
-            tasks.start_soon(collect, bounded, [])
-            tasks.start_soon(read_slowly, live)
-            async for _, message in live:
-                if isinstance(message, Watermark):
-                    observed.append((bounded.is_idle, live.is_idle))
-
-    await cluster.run_all(dict.fromkeys(NAMES, work))
-    assert observed == [(True, False)] * 2 * len(NAMES)
-
-
-@scenario
 async def test_a_sink_may_prepare_trailing_rows_after_its_loop(cluster):
     committed = []
     work = two_stages(send_after_loop, writer(committed, prepares_after_loop=True))

@@ -265,6 +265,8 @@ async def read(world, epoch, rows):
                 world.events.add("idle source")
                 await source.idle()
                 await wait_for_highest_watermark(world, epoch)
+                if max(engine.lengths):
+                    await source.watermark(1)  # ends the idleness
                 row = first.placed(source_row(split, TAIL_TIME))
                 await source.send(to_batch([row]), {f"tail {split}": True})
 

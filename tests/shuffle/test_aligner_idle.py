@@ -3,16 +3,14 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.wire.messages import End, Idle, Resumed, Watermark
+from laminar.wire.messages import End, Idle, Watermark
 from tests.shuffle.aligner_driver import Driver, barrier
 
 INPUTS = "abc"
 STEPS = st.lists(
     st.tuples(
         st.sampled_from(INPUTS),
-        st.one_of(
-            st.builds(Watermark, st.integers(-3, 9)), st.sampled_from([Idle(), Resumed(), End()])
-        ),
+        st.one_of(st.builds(Watermark, st.integers(-3, 9)), st.sampled_from([Idle(), End()])),
     ),
     max_size=30,
 )

@@ -42,7 +42,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
-from laminar.wire.messages import Barrier, Watermark
+from laminar.wire.messages import Barrier, Idle, Watermark
 
 
 class Exchange:
@@ -315,8 +315,8 @@ class Exchange:
         await self._output.broadcast(Watermark(timestamp, self.channel))
 
     async def idle(self) -> None:
-        """Stop holding back the watermark, until this node next sends rows or a watermark."""
-        await self._output.idle()
+        """Stop holding back the watermark. To resume, call :meth:`watermark` before any rows."""
+        await self._output.broadcast(Idle(self.channel))
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` to every node, after all rows sent so far."""

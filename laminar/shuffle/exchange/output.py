@@ -35,8 +35,6 @@ from laminar.wire.messages import (
     ChannelMessage,
     Data,
     End,
-    Idle,
-    Resumed,
 )
 
 
@@ -74,7 +72,6 @@ class ExchangeOutput:
         """Nodes to which nothing is sent."""
         self.stopped: set[NodeId] = set()
         """Destinations that have stopped receiving: they get everything but rows."""
-        self._is_idle = False
         self._unopened = dict.fromkeys(n for n in self._nodes if n != sender.local_id)
         """Nodes to which the channel is not yet open, in a fixed order."""
         self._without_schema = set(self._nodes)
@@ -168,10 +165,6 @@ class ExchangeOutput:
 
         ``split`` is the partitioner's result, if the caller has it already.
         """
-        if self._is_idle and batch.num_rows:  # also for the nodes that get none of these rows
-            resumed = Resumed(self.channel)
-            unsent.failures |= await self._send_all([(node, resumed) for node in self._nodes])
-            self._is_idle = False
         split = self._partitioner.split(batch) if split is None else split
         parts = [(self._nodes[index], part) for index, part in split]
         if self.stopped:
@@ -223,11 +216,6 @@ class ExchangeOutput:
     async def broadcast(self, message: ChannelMessage) -> None:
         failures = await self._send_all([(node, message) for node in self._nodes])
         raise_failures(f"exchange {self.channel!r}", failures)
-
-    async def idle(self) -> None:
-        """Stop holding back the watermark of all nodes, until the next rows or watermark."""
-        self._is_idle = True
-        await self.broadcast(Idle(self.channel))
 
     async def end(self, input_incarnation: Callable[[NodeId], int | None]) -> None:
         """Send the end, with a summary to each node that has an ``input_incarnation``."""

@@ -27,7 +27,6 @@ from laminar.wire.messages import (
     End,
     EndSummary,
     Idle,
-    Resumed,
     SchemaChanged,
     Watermark,
 )
@@ -199,9 +198,7 @@ class InboundChannel:
             return data
         if kind == Kind.WATERMARK:
             timestamp = control.decode_timestamp(frame.body_bytes())
-            if flags & (Flag.IDLE | Flag.RESUMED):
-                return Idle(self.name) if flags & Flag.IDLE else Resumed(self.name)
-            return Watermark(timestamp, self.name)
+            return Idle(self.name) if flags & Flag.IDLE else Watermark(timestamp, self.name)
         if kind == Kind.BARRIER:
             barrier, last = control.decode_barrier(frame.body_bytes())
             if last != sequence - 1:

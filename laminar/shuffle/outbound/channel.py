@@ -38,7 +38,7 @@ from laminar.shuffle.window import SendBuffer, SendWindow
 from laminar.wire import control
 from laminar.wire.channel_name import INTERNAL_CHANNELS
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
-from laminar.wire.messages import Barrier, End, EndSummary, Idle, Resumed, Watermark
+from laminar.wire.messages import Barrier, End, EndSummary, Idle, Watermark
 
 BATCH_OVERHEAD_BYTES = 128
 """Overhead charged per pending batch, so that empty batches are bounded too."""
@@ -50,7 +50,6 @@ HOARDED_BYTES_MIN = 16 << 10
 """A released channel keeps less than this until it is consumed: the budget has room for that."""
 
 _NO_SCHEMA = pa.schema([])
-_WATERMARK_FLAGS: dict[type[Watermark], int] = {Idle: Flag.IDLE, Resumed: Flag.RESUMED}
 _RecordBatch = pa.RecordBatch
 
 
@@ -347,7 +346,7 @@ class OutboundChannel:
         window = self.window
         sequence = window.next_sequence
         if isinstance(message, Watermark):
-            flags = _WATERMARK_FLAGS.get(type(message), 0)
+            flags = Flag.IDLE if type(message) is Idle else 0
             frame = control.encode_watermark(message.timestamp, self.number, sequence, flags)
         elif isinstance(message, Barrier):
             body = control.encode_barrier(message.barrier, sequence - 1)

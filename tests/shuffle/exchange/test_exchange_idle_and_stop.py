@@ -9,7 +9,6 @@ import pyarrow as pa
 import pytest
 
 from laminar import (
-    Barrier,
     ChannelClosedError,
     CheckpointBarrier,
     Data,
@@ -35,39 +34,19 @@ async def pair():
 
 
 @limited
-async def test_an_idle_input_holds_the_watermark_again_once_it_sends_rows():
+async def test_an_idle_input_holds_the_watermark_again_once_it_repeats_its_own():
     async with pair() as (a, b), a, b:
+        await a.watermark(1)
         await a.idle()
         await b.watermark(5)
-        assert await anext(b) == (None, Watermark(5, "orders"))
+        while await anext(b) != (None, Watermark(5, "orders")):
+            pass
+        await a.watermark(1)
         await a.send(numbered(1, 1))
         assert isinstance((await anext(b))[1], Data)
         await b.watermark(9)
         await a.watermark(7)
         assert await anext(b) == (None, Watermark(7, "orders"))
-
-
-@limited
-async def test_rows_for_one_consumer_end_the_idleness_on_all():
-    async with pair() as (a, b), a, b:
-        await a.idle()
-        await a.send(numbered(0, 1))  # stays on a
-        await a.barrier(CheckpointBarrier(1))
-        await b.barrier(CheckpointBarrier(1))
-        await b.watermark(9)
-        assert isinstance((await anext(b))[1], Barrier)
-        await a.watermark(7)
-        assert await anext(b) == (None, Watermark(7, "orders"))
-
-
-@limited
-async def test_an_empty_batch_leaves_an_input_idle():
-    async with pair() as (a, b), a, b:
-        await a.idle()
-        await a.send(numbered(0, 0))
-        assert isinstance((await anext(b))[1], Data)
-        await b.watermark(5)
-        assert await anext(b) == (None, Watermark(5, "orders"))
 
 
 @limited
