@@ -119,7 +119,7 @@ class JobExchange:
 
         Every node that sends on the exchange does this once, even if it has nothing to read.
         ``others`` are forwarding exchanges fed by the same source, which get its barriers too; send
-        to them within :meth:`Source.atomic`.
+        to them within :meth:`Source.atomic`. Each has its own watermark and idleness.
         """
         if self._forwards:
             raise ConfigError(f"{self.name} forwards barriers of other exchanges: use send")
@@ -318,7 +318,7 @@ class Source:
             if self._participant.ends_release_watermarks:
                 async with self._turn:
                     for exchange in self._all:
-                        await exchange.idle()
+                        await exchange._exchange._output.release_watermark()
             self._participant.close_source(self._exchange.name)
             await self._ended.wait()
 

@@ -323,13 +323,15 @@ async def test_a_watermark_after_an_idle_period_does_not_overtake_the_rows_of_a_
                 if epoch.node == "a":
                     await source.idle()
                     await anyio.sleep(1)
+                    await source.watermark(1)
                     async with source.atomic({}):
                         await rows.send(ROW)
                         await rows.watermark(5)
 
     await cluster.run_all(dict.fromkeys(NAMES, work))
     (messages,) = filter(count_rows, received.values())
-    assert [type(m) for m in messages if isinstance(m, Data | Watermark)] == [Data, Watermark]
+    *_, rows, watermark = (m for m in messages if isinstance(m, Data | Watermark))
+    assert (rows.batch, watermark.timestamp) == (ROW, 5)
 
 
 @scenario

@@ -265,15 +265,14 @@ async def read(world, epoch, rows):
                 world.events.add("idle source")
                 await source.idle()
                 await wait_for_highest_watermark(world, epoch)
-                if max(engine.lengths):
-                    await source.watermark(1)  # ends the idleness
+                await source.watermark(0)  # ends the idleness
                 row = first.placed(source_row(split, TAIL_TIME))
                 await source.send(to_batch([row]), {f"tail {split}": True})
 
 
 async def wait_for_highest_watermark(world, epoch):
-    highest = max(world.engine.lengths) or None
-    while any(world.watermarks.get((epoch.number, node)) != highest for node in epoch.nodes):
+    highest = max(world.engine.lengths)
+    while any((world.watermarks.get((epoch.number, node)) or 0) != highest for node in epoch.nodes):
         await world.watermark_changed.wait()
 
 

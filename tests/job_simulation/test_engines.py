@@ -15,7 +15,11 @@ BUGS = {
         "if channel in self._sink_by_channel:",
         "if False:",
     ),
-    "a finished source holds the watermark": (Source.__aexit__, "await exchange.idle()", "pass"),
+    "a finished source holds the watermark": (
+        Source.__aexit__,
+        "await exchange._exchange._output.release_watermark()",
+        "pass",
+    ),
     "a watermark is not forwarded": (
         _Forwarder._forward,
         "await output.watermark(message.timestamp)",

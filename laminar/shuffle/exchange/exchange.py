@@ -42,7 +42,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
-from laminar.wire.messages import Barrier, Idle, Watermark
+from laminar.wire.messages import Barrier, Watermark
 
 
 class Exchange:
@@ -312,11 +312,13 @@ class Exchange:
 
     async def watermark(self, timestamp: int) -> None:
         """Tell every node that this one will send no row older than ``timestamp``."""
+        self._output.is_idle = False
         await self._output.broadcast(Watermark(timestamp, self.channel))
 
     async def idle(self) -> None:
-        """Stop holding back the watermark. To resume, call :meth:`watermark` before any rows."""
-        await self._output.broadcast(Idle(self.channel))
+        """Stop holding back the watermark. Rows are refused until the next :meth:`watermark`."""
+        self._output.is_idle = True
+        await self._output.release_watermark()
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` to every node, after all rows sent so far."""

@@ -16,6 +16,7 @@ from laminar.errors import (
     Backpressure,
     ChannelClosedError,
     ClosedError,
+    ConfigError,
     LaminarError,
     RemoteError,
     UnknownPeerError,
@@ -35,6 +36,7 @@ from laminar.wire.messages import (
     ChannelMessage,
     Data,
     End,
+    Idle,
 )
 
 
@@ -56,6 +58,8 @@ class ExchangeOutput:
         """The error that failed the exchange."""
         self.bound = False
         """Whether the loss or restart of any node fails the exchange; set before it opens."""
+        self.is_idle = False
+        """Whether this node has declared itself idle, and has sent no watermark since."""
         self._drop = False
         self._copier: Concatenator | None = None
         self._sender = sender
@@ -165,6 +169,11 @@ class ExchangeOutput:
 
         ``split`` is the partitioner's result, if the caller has it already.
         """
+        if self.is_idle and batch.num_rows:
+            raise ConfigError(
+                f"this input of exchange {self.channel!r} is idle, so the watermark could overtake "
+                "its rows: call watermark() first, even with the last timestamp again"
+            )
         split = self._partitioner.split(batch) if split is None else split
         parts = [(self._nodes[index], part) for index, part in split]
         if self.stopped:
@@ -216,6 +225,10 @@ class ExchangeOutput:
     async def broadcast(self, message: ChannelMessage) -> None:
         failures = await self._send_all([(node, message) for node in self._nodes])
         raise_failures(f"exchange {self.channel!r}", failures)
+
+    async def release_watermark(self) -> None:
+        """Tell all nodes that this input no longer holds back their watermark."""
+        await self.broadcast(Idle(self.channel))
 
     async def end(self, input_incarnation: Callable[[NodeId], int | None]) -> None:
         """Send the end, with a summary to each node that has an ``input_incarnation``."""

@@ -11,6 +11,7 @@ import pytest
 from laminar import (
     ChannelClosedError,
     CheckpointBarrier,
+    ConfigError,
     Data,
     Exchange,
     PeerRestartedError,
@@ -47,6 +48,20 @@ async def test_an_idle_input_holds_the_watermark_again_once_it_repeats_its_own()
         await b.watermark(9)
         await a.watermark(7)
         assert await anext(b) == (None, Watermark(7, "orders"))
+
+
+@limited
+async def test_an_idle_input_refuses_rows_until_its_next_watermark():
+    async with pair() as (a, b), a, b:
+        await a.idle()
+        await a.send(numbered(0, 0))
+        with pytest.raises(ConfigError, match=r"call watermark\(\) first"):
+            await a.send(numbered(0, 2))
+        await a.watermark(1)
+        await a.send(numbered(2, 2))
+        await a.end()
+        await b.end()
+        assert [rows_of(m.batch) async for _, m in b if isinstance(m, Data)] == [[], [3]]
 
 
 @limited
