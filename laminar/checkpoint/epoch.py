@@ -112,11 +112,13 @@ class JobEpoch:
         exchange = self._node.exchange(
             f"{self._generation.job}/{name}", partitioner, inputs=sources, epoch=self.number
         )
+        receives = self._node.id in partitioner.nodes
+        self._participant.trailing.consumes_all_exchanges &= receives
         return JobExchange(
             self._participant,
             exchange,
             sends=self._node.id in sources,
-            receives=self._node.id in partitioner.nodes,
+            receives=receives,
             forwards=forwards,
             restore=restore,
             save=save,

@@ -77,8 +77,6 @@ class JobExchange:
             participant.expect(self._sent)
         if receives:
             participant.expect(self._handled)
-        else:
-            participant.trailing.consumes_all_exchanges = False
         if receives and save is not None:
             participant.overtakers.append(self._overtake)
         if sends and not forwards:
