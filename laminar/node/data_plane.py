@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -34,7 +33,7 @@ from laminar.storage.store_paths import StorePath
 _T = TypeVar("_T")
 
 
-class DataPlane(ABC):
+class DataPlane:
     """The base of :class:`~laminar.Node` that moves rows; the node opens its parts."""
 
     def __init__(self, node: NodeId) -> None:
@@ -252,8 +251,8 @@ class DataPlane(ABC):
         handles = with_credentials(as_handle_list(outputs), store)
         await self._require(self._retained).drop_outputs(handles)
 
-    @abstractmethod
-    def _current_members(self) -> list[NodeId]: ...
+    def _current_members(self) -> list[NodeId]:
+        raise NotImplementedError("only a Node knows the members of its cluster")
 
     def _require(self, part: _T | None) -> _T:
         if part is None:
