@@ -255,20 +255,22 @@ class _Forwarder:
         if self._pending is not None:
             await self._forward(self._pending)
             self._pending = None
-        async for peer, message in self._upstream:
-            if isinstance(message, Barrier | Watermark):
-                self._pending = message
-            elif self._upstream._is_past_last and isinstance(message, Data) and len(message.batch):
-                # The operator has already sent its final rows, without these.
-                raise ConfigError(
-                    f"rows followed the last barrier of the exchange {self._upstream.name!r}: "
-                    f"in the stage before it, {REMEDY}"
-                )
-            return peer, message
-        for output in self._outputs:
-            if not output._ended:
-                await output.end()
-        raise StopAsyncIteration
+        received = await anext(self._upstream, None)
+        if received is None:
+            for output in self._outputs:
+                if not output._ended:
+                    await output.end()
+            raise StopAsyncIteration
+        _, message = received
+        if isinstance(message, Barrier | Watermark):
+            self._pending = message
+        elif self._upstream._is_past_last and isinstance(message, Data) and len(message.batch):
+            # The operator has already sent its final rows, without these.
+            raise ConfigError(
+                f"rows followed the last barrier of the exchange {self._upstream.name!r}: "
+                f"in the stage before it, {REMEDY}"
+            )
+        return received
 
     async def _forward(self, message: Barrier | Watermark) -> None:
         if isinstance(message, Barrier):
