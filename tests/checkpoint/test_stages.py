@@ -47,6 +47,28 @@ def two_stages(first, second):
     return work
 
 
+def local_stage(source, first, received):
+    """Each node's source feeds a stage of its own. ``received`` has the messages by node."""
+
+    async def work(epoch):
+        async with (
+            epoch.exchange("local", SinglePartitioner(epoch.node)) as rows,
+            epoch.exchange("second", ["n"], forwards=True) as results,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(first, rows, results)
+            tasks.start_soon(collect, results, received[epoch.node])
+            await source(epoch, rows)
+
+    return work
+
+
+async def send_at_last_barrier(rows, results):
+    async for _, message in rows.forward(results):
+        if isinstance(message, Barrier) and message.is_last:
+            await results.send(ROW)
+
+
 async def send_after_loop(rows, results):
     async for _, message in rows:
         if isinstance(message, Barrier):
@@ -170,13 +192,9 @@ async def test_a_sink_may_prepare_trailing_rows_after_its_loop(cluster):
 
 @scenario
 async def test_rows_that_are_sent_at_the_last_barrier_are_committed(cluster):
-    async def first(rows, results):
-        async for _, message in rows.forward(results):
-            if isinstance(message, Barrier) and message.is_last:
-                await results.send(ROW)
-
     committed = []
-    await cluster.run_all(dict.fromkeys(NAMES, two_stages(first, writer(committed))))
+    work = two_stages(send_at_last_barrier, writer(committed))
+    await cluster.run_all(dict.fromkeys(NAMES, work))
     assert list(cluster.raised.values()) == [None] * len(NAMES)
     assert sum(committed) == len(NAMES)
 
@@ -203,23 +221,7 @@ async def test_sources_that_the_next_run_continues_keep_their_watermarks(cluster
 @scenario
 async def test_the_final_rows_of_a_stage_whose_only_source_has_finished_are_not_late(cluster):
     received = {name: [] for name in NAMES}
-
-    async def first(rows, results):
-        async for _, message in rows.forward(results):
-            if isinstance(message, Barrier) and message.is_last:
-                await results.send(ROW)
-
-    async def work(epoch):
-        async with (
-            epoch.exchange("local", SinglePartitioner(epoch.node)) as rows,
-            epoch.exchange("second", ["n"], forwards=True) as results,
-            anyio.create_task_group() as tasks,
-        ):
-            tasks.start_soon(first, rows, results)
-            tasks.start_soon(collect, results, received[epoch.node])
-            await read(epoch, rows)
-
-    await cluster.run_all(dict.fromkeys(NAMES, work))
+    await cluster.run_all(dict.fromkeys(NAMES, local_stage(read, send_at_last_barrier, received)))
     (messages,) = filter(count_rows, received.values())
     early = takewhile(lambda message: not isinstance(message, Barrier), messages)
     assert [message.timestamp for message in early if isinstance(message, Watermark)] == [10]
@@ -244,17 +246,11 @@ async def test_a_node_that_does_not_consume_an_exchange_cannot_forward_it(cluste
 async def test_a_high_watermark_releases_the_local_stage_of_a_source_without_a_split(cluster):
     received = []
 
-    async def work(epoch):
-        async with (
-            epoch.exchange("local", SinglePartitioner(epoch.node)) as rows,
-            epoch.exchange("second", ["n"], forwards=True) as results,
-            anyio.create_task_group() as tasks,
-        ):
-            tasks.start_soon(only_forward, rows, results)
-            tasks.start_soon(collect, results, received)
-            async with rows.source() as source:
-                await source.watermark(7 if epoch.node == "a" else 2**63 - 1)
+    async def source(epoch, rows):
+        async with rows.source() as opened:
+            await opened.watermark(7 if epoch.node == "a" else 2**63 - 1)
 
+    work = local_stage(source, only_forward, dict.fromkeys(NAMES, received))
     await cluster.run_all(dict.fromkeys(NAMES, work))
     events = [message for message in received if isinstance(message, Watermark | Barrier)]
     assert (events[0].timestamp, events.count(events[0])) == (7, len(NAMES))

@@ -1,12 +1,13 @@
 """A sample of the generated engines; ``make simulate-jobs`` runs many more."""
 
+from functools import partial
+
 import pytest
 
 from laminar.checkpoint.exchange import Source, _Forwarder
 from laminar.checkpoint.trailing_rows import TrailingRows
-from laminar.testing.simulation import SimulationHungError
 from tests.job_simulation.engines import run_engine_seed
-from tests.job_simulation.world import Violation
+from tests.job_simulation.test_planted_bugs import is_found
 from tests.simulation.test_planted_bugs import plant
 
 BUGS = {
@@ -44,18 +45,8 @@ def test_a_seed_runs_the_same_engine_in_the_same_way():
     assert run_engine_seed(1).digest == run_engine_seed(1).digest
 
 
-def is_found(seed):
-    try:
-        run_engine_seed(seed)
-    except (Violation, SimulationHungError):
-        return True
-    except BaseExceptionGroup as group:
-        return group.subgroup(Violation) is not None
-    return False
-
-
 @pytest.mark.nightly
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(monkeypatch, bug):
     plant(monkeypatch, *bug)
-    assert any(map(is_found, range(300)))
+    assert any(map(partial(is_found, run=run_engine_seed), range(300)))

@@ -56,9 +56,9 @@ BUGS = {
 """Each with a seed that finds it."""
 
 
-def is_found(seed):
+def is_found(seed, run=run_seed):
     try:
-        run_seed(seed)
+        run(seed)
     except (Violation, SimulationHungError):
         return True
     except BaseExceptionGroup as group:
