@@ -114,6 +114,7 @@ def _bucket(settings: Settings, delay_s: float | None = None) -> Iterator[Any]:
 def _write_and_read(settings: Settings, scale: float, partitions: int, codec: str) -> Sample:
     source = str(data.lineitem(settings.cache, scale))
     options = {"codec": codec, "source": source, "store": STORE, "partitions": partitions}
+    options["task_bytes"] = TASK_BYTES
     with _bucket(settings) as lake:
         report = measured(
             "stored_shuffles:write_and_read", settings.logs, TIMEOUT_SECONDS, **options

@@ -52,6 +52,24 @@ class Tasks:
     def numbers(self, batch: pa.RecordBatch) -> Any:
         return batch["key"].to_numpy() * self._partitions >> KEY_BITS
 
+    def write(
+        self, node: laminar.BlockingNode, outputs: int, **storage: Any
+    ) -> tuple[list[laminar.ShuffleOutput], float]:
+        """Retain ``outputs`` on ``node``; return their handles and the CPU time of the writes."""
+        handles, writing_s = [], 0.0
+        for _ in range(outputs):
+            batch = self.next_rows()
+            started = time.process_time()
+            placing = {"partition": self.numbers(batch), "partitions": self._partitions}
+            handles.append(node.write_shuffle("rows", batch, **placing, **storage))
+            writing_s += time.process_time() - started
+        return handles, writing_s
+
+    def sample(self) -> tuple[range, float]:
+        """The partitions that are read, and their size in GiB."""
+        sample = range(0, self._partitions, max(1, self._partitions // SAMPLED_PARTITIONS))
+        return sample, self.gib * self.totals[sample, 0].sum() / self.totals[:, 0].sum()
+
 
 def check(rows: pa.Table, expected: list[int]) -> None:
     found = [len(rows), sum(int(chunk.to_numpy().sum()) for chunk in rows["key"].chunks)]
@@ -73,21 +91,16 @@ def hold(
     link: Link, *, key: str, scratch: str, outputs: int, partitions: int, merges: bool, **rows: Any
 ) -> None:
     """Write and merge the outputs, report their cost and their handles, and serve them."""
-    tasks, handles, writing_s = Tasks(partitions=partitions, **rows), [], 0.0
+    tasks = Tasks(partitions=partitions, **rows)
     storage = {"memory_limit": MEMORY_LIMIT, "spill_dir": scratch}
     with _node("holder", key) as node:
-        for _ in range(outputs):
-            batch = tasks.next_rows()
-            started = time.process_time()
-            placing = {"partition": tasks.numbers(batch), "partitions": partitions}
-            handles.append(node.write_shuffle("rows", batch, **placing, **storage))
-            writing_s += time.process_time() - started
+        handles, writing_s = tasks.write(node, outputs, **storage)
         started, calls = time.process_time(), _read_calls(os.getpid())
         if merges:
             sources, handles = handles, [node.merge_outputs(handles, **storage)]
             for source in sources:
                 node.drop_output(source)
-        sample = range(0, partitions, max(1, partitions // SAMPLED_PARTITIONS))
+        sample, sample_gib = tasks.sample()
         link.report(
             writing=writing_s / tasks.gib,
             merging=merges * (time.process_time() - started) / tasks.gib,
@@ -95,7 +108,7 @@ def hold(
             address=node.local_addr,
             handles=pickle.dumps(handles).hex(),
             expected=[(partition, tasks.totals[partition].tolist()) for partition in sample],
-            sample_gib=tasks.gib * tasks.totals[sample, 0].sum() / tasks.totals[:, 0].sum(),
+            sample_gib=sample_gib,
         )
         link.receive()
 

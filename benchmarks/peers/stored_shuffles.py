@@ -22,13 +22,12 @@ import pyarrow.parquet as pq
 import laminar
 from benchmarks.child import Link
 from benchmarks.data import without_views
-from benchmarks.peers.node_share import MEMORY_LIMIT, SAMPLED_PARTITIONS, Tasks, check
+from benchmarks.peers.node_share import MEMORY_LIMIT, Tasks, check
 from benchmarks.peers.sql import CORES, WORKER_MEMORY_BYTES, Tables, rows_of
 from benchmarks.peers.sql_faults import KILL_AT, WARM_UP
 from benchmarks.process import descendants, own_cpu_seconds, peak_rss_bytes
 
 KEY = "l_orderkey"
-TASK_BYTES = 128 << 20
 HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 
 
@@ -82,11 +81,13 @@ class _Loop:
         return pa.concat_tables(pieces)
 
 
-def write_and_read(link: Link, *, codec: str, source: str, store: str, partitions: int) -> None:
+def write_and_read(
+    link: Link, *, codec: str, source: str, store: str, partitions: int, task_bytes: int
+) -> None:
     """Report the CPU time of all writes and reads, without that of the input and of the check."""
     shuffle = _Loop(store, partitions, codec) if codec else _Laminar(store, partitions)
     cpu_s, written, read = 0.0, np.zeros(2, np.int64), np.zeros(2, np.int64)
-    for rows in _tasks(source):
+    for rows in _tasks(source, task_bytes):
         started = time.process_time()
         shuffle.write(rows)
         cpu_s += time.process_time() - started
@@ -107,13 +108,13 @@ def write_and_read(link: Link, *, codec: str, source: str, store: str, partition
     )
 
 
-def _tasks(source: str) -> Iterator[pa.Table]:
+def _tasks(source: str, task_bytes: int) -> Iterator[pa.Table]:
     for path in sorted(Path(source).glob("*.parquet")):
         file, batches = pq.ParquetFile(path), []
         schema = without_views(file.schema_arrow)
         for batch in file.iter_batches():
             batches.append(batch.cast(schema))
-            if sum(part.nbytes for part in batches) >= TASK_BYTES:
+            if sum(part.nbytes for part in batches) >= task_bytes:
                 yield pa.Table.from_batches(batches)
                 batches = []
         if batches:
@@ -128,21 +129,15 @@ def node_share(
     link: Link, *, store: str, scratch: str, outputs: int, partitions: int, **rows: Any
 ) -> None:
     """Report the requests and the CPU time per GiB of a node that merges into ``store``."""
-    tasks, handles, writing_s = Tasks(partitions=partitions, **rows), [], 0.0
+    tasks = Tasks(partitions=partitions, **rows)
     storage: dict[str, Any] = {"memory_limit": MEMORY_LIMIT, "spill_dir": scratch}
     with laminar.connect(laminar.NodeConfig("writer")) as node:
-        for _ in range(outputs):
-            batch = tasks.next_rows()
-            started = time.process_time()
-            placing = {"partition": tasks.numbers(batch), "partitions": partitions}
-            handles.append(node.write_shuffle("rows", batch, **placing, **storage))
-            writing_s += time.process_time() - started
+        handles, writing_s = tasks.write(node, outputs, **storage)
         started = time.process_time()
         merged = node.merge_outputs(handles, store=store, **storage)
         writing_s += time.process_time() - started
         writes = node.statistics().retained.store.write_requests
-    sample = range(0, partitions, max(1, partitions // SAMPLED_PARTITIONS))
-    sample_gib = tasks.gib * tasks.totals[sample, 0].sum() / tasks.totals[:, 0].sum()
+    sample, sample_gib = tasks.sample()
     started = time.process_time()
     for partition in sample:
         check(laminar.read_shuffle(merged, partition).read_all(), tasks.totals[partition].tolist())
