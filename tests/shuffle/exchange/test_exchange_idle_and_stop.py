@@ -128,18 +128,27 @@ CONFIG = ShuffleConfig(window_bytes=600, target_frame_bytes=300, coalesce_bytes=
 
 
 @asynccontextmanager
-async def simulated(network, name, partitioner, inputs, config=CONFIG, incarnation=1):
-    options = {"network": network.host(name), "config": config, "incarnation": incarnation}
-    async with (
-        ShuffleReceiver(name, f"{name}:1", **options) as receiver,
-        ShuffleSender(name, **options) as sender,
-    ):
-        for peer in (*NODES, "d"):
-            sender.register_peer(peer, f"{peer}:1")
-        async with Exchange(
-            "x", sender=sender, receiver=receiver, partitioner=partitioner, inputs=inputs
-        ) as exchange:
-            yield exchange
+async def simulated(
+    simulation, name, partitioner, inputs, config=CONFIG, incarnation=1, open_senders=None
+):
+    options = {
+        "network": simulation.network.host(name),
+        "rng": simulation.rng,
+        "config": config,
+        "incarnation": incarnation,
+    }
+    async with ShuffleReceiver(name, f"{name}:1", **options) as receiver:
+        async with ShuffleSender(name, **options) as sender:
+            for peer in (*NODES, "d"):
+                sender.register_peer(peer, f"{peer}:1")
+            async with Exchange(
+                "x", sender=sender, receiver=receiver, partitioner=partitioner, inputs=inputs
+            ) as exchange:
+                yield exchange
+        if open_senders is not None:
+            # A reset can lose a receiver's last credit, so the receiver stays to repeat it.
+            open_senders.remove(name)
+            await eventually(lambda: not open_senders)
 
 
 async def produce_while_needed(exchange, rows):
@@ -160,11 +169,14 @@ def check_limits(seed):
     rows = 90 if None in limits.values() else 10**9
     config = replace(CONFIG, network_memory_bytes=rng.choice((2000, 10**6)))
     received = {name: [] for name in NODES}
+    open_senders = {*NODES, *inputs}
 
-    async def run(network, name):
+    async def run(simulation, name):
         await anyio.sleep(rng.choice((0, 0.1)))
         async with (
-            simulated(network, name, by_row(NODES), inputs, config) as exchange,
+            simulated(
+                simulation, name, by_row(NODES), inputs, config, open_senders=open_senders
+            ) as exchange,
             anyio.create_task_group() as tasks,
         ):
             if name in inputs:
@@ -181,35 +193,36 @@ def check_limits(seed):
     async def scenario(simulation):
         async with anyio.create_task_group() as tasks:
             for name in sorted({*NODES, *inputs}):
-                tasks.start_soon(run, simulation.network, name)
+                tasks.start_soon(run, simulation, name)
 
     faults = Faults(delay_s=0.002, reset=rng.choice((0.0, 0.4)), reset_bytes_max=3000)
-    simulate(seed, scenario, faults=faults, limit_s=100)
+    outcome = simulate(seed, scenario, faults=faults, limit_s=100)
     for index, name in enumerate(NODES):
         if limits[name] is None:
             assert sorted(received[name]) == sorted([*range(index, rows, 3)] * len(inputs))
         else:
             assert limits[name] <= len(received[name]) < limits[name] + 20
+    return outcome.digest
 
 
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.slow
 def test_consumers_with_a_limit_do_not_affect_the_others(seed):
-    check_limits(seed)
+    assert check_limits(seed) == check_limits(seed)  # the seed reproduces a failure
 
 
 def test_a_consumer_that_restarts_after_its_stop_learns_that_rows_were_omitted():
     async def scenario(simulation):
         network, to_b = simulation.network, SinglePartitioner("b")
-        async with simulated(network, "a", to_b, ["a"]) as source:
+        async with simulated(simulation, "a", to_b, ["a"]) as source:
             with anyio.CancelScope() as first_incarnation:
-                async with simulated(network, "b", to_b, ["a"]) as consumer:
+                async with simulated(simulation, "b", to_b, ["a"]) as consumer:
                     consumer.stop_receiving()
                     await eventually(lambda: not source.needs_rows)
                     network.host("b").crash()
                     first_incarnation.cancel()
             await source.send(numbered(0, 5))
-            async with simulated(network, "b", to_b, ["a"], incarnation=2) as consumer:
+            async with simulated(simulation, "b", to_b, ["a"], incarnation=2) as consumer:
                 await anyio.sleep(5)  # in virtual time: the channel resumes, with nothing lost
                 await source.end()
                 with pytest.raises(PeerRestartedError, match="omitted rows"):
