@@ -174,5 +174,5 @@ def _share(settings: Settings, tib: int) -> Sample:
             store=STORE,
             scratch=str(settings.scratch),
         )
-    notes = {"of them writes": report["writes"], "CPU seconds per GiB": report["cpu_s"]}
+    notes = {"write requests per GiB": report["writes"], "CPU seconds per GiB": report["cpu_s"]}
     return Sample(report["writes"] + report["reads"], notes)
