@@ -327,7 +327,8 @@ class Coordinator:
             epoch.last = True
             self._trigger(epoch, now)
         elif self._may_trigger(len(epoch.begun)):
-            if now >= self._next_trigger:
+            is_requested = any(report.full_after == epoch.committed for report in reports)
+            if now >= self._next_trigger or (is_requested and not epoch.begun):
                 self._trigger(epoch, now)
             self._wake(self._next_trigger)
 

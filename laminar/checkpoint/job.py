@@ -366,6 +366,7 @@ class Job:
                 drained=participant.drained,
                 saved=participant.saved,
                 done=participant.done,
+                full_after=participant.full_after,
             )
         self._channel.report(report)
 

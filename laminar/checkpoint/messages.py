@@ -55,6 +55,8 @@ class Report(msgspec.Struct, frozen=True, tag="report", kw_only=True):
     failure: Failure | None = None
     joins: bool = False
     """Whether the node is in its own node list, which is a request to take part."""
+    full_after: CheckpointId | None = None
+    """The node asks for the checkpoint after this one without delay; 0 for the epoch's first."""
 
 
 class Orders(msgspec.Struct, frozen=True, tag="orders", kw_only=True):

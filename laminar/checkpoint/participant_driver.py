@@ -52,6 +52,7 @@ class ParticipantDriver:
         """Exchanges with rows in flight in the last checkpoint, which are yet to be opened."""
         self.trailing = TrailingRows()
         self.done = False
+        self.full_after: CheckpointId | None = None
         self._store = store
         self._tasks = tasks
         self._part = Participant(transactions)
@@ -142,6 +143,12 @@ class ParticipantDriver:
                 if checkpoint > after:
                     return checkpoint, self._orders.last and checkpoint == begun[-1]
             await self._updated.wait()
+
+    def request_checkpoint(self, after: CheckpointId) -> None:
+        """Ask for the checkpoint after ``after``, or for the first one if that is 0."""
+        if self.full_after != after:
+            self.full_after = after
+            self._changed()
 
     def read(self, checkpoint: CheckpointId, positions: Mapping[str, Json]) -> None:
         """Record the source ``positions`` at the barrier of ``checkpoint``."""
