@@ -14,18 +14,16 @@ import msgspec
 import pyarrow as pa
 
 from laminar.arrow.compaction import to_ipc_stream
+from laminar.flow.connectors.stored_parts import PartWriter
 from laminar.flow.kafka.encoding import MessageEncoder
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
-from laminar.storage.store import Store, checksum
+from laminar.storage.store import Store
 from laminar.support.deprecation import deprecated
 from laminar.support.format_versions import check_version
 
 FORMAT: Final = 2
 """In version 1 a prepared transaction was the name of a file in ``waiting``."""
-
-PART_BYTES: Final = 8 << 20
-"""Bounds memory, and the duration of a Kafka transaction after a long outage."""
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -59,33 +57,19 @@ class PendingMessages:
     """The sink's :class:`.Transaction`: stores messages as Arrow IPC streams."""
 
     def __init__(self, store: Store, prefix: str, empty: Prepared, encoder: MessageEncoder) -> None:
-        self._store, self._prefix, self._prepared, self._encoder = store, prefix, empty, encoder
-        self._held: list[pa.RecordBatch] = []
-        self._bytes = 0
+        self._empty, self._encoder = empty, encoder
+        self._parts = PartWriter(store, lambda part: prefix + empty.object_name(part))
 
     def write(self, batch: pa.RecordBatch) -> None:
         """See :class:`.Transaction`."""
-        if not batch.num_rows:
-            return
-        messages = self._encoder.messages(batch)
-        step = max(1, messages.num_rows * PART_BYTES // messages.nbytes)
-        for start in range(0, messages.num_rows, step):
-            self._held.append(messages.slice(start, step))
-            self._bytes += self._held[-1].nbytes
-            if self._bytes >= PART_BYTES:
-                self._flush()
+        if batch.num_rows:
+            self._parts.write(self._encoder.messages(batch))
 
     def prepare(self) -> Json:
         """See :class:`.Transaction`."""
-        if self._held:
-            self._flush()
-        return msgspec.to_builtins(self._prepared) if self._prepared.checksums else None
-
-    def _flush(self) -> None:
-        data, sums = to_ipc_stream(self._held), self._prepared.checksums
-        self._store.create(self._prefix + self._prepared.object_name(len(sums)), data)
-        self._prepared = msgspec.structs.replace(self._prepared, checksums=(*sums, checksum(data)))
-        self._held, self._bytes = [], 0
+        checksums = tuple(part.checksum for part in self._parts.finish())
+        prepared = msgspec.structs.replace(self._empty, checksums=checksums)
+        return msgspec.to_builtins(prepared) if checksums else None
 
 
 class WaitingRows:

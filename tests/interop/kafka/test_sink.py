@@ -18,8 +18,9 @@ from confluent_kafka.admin import AdminClient
 from laminar import flow
 from laminar.errors import InputError, NewerFormatError, OutputError
 from laminar.flow import kafka
+from laminar.flow.connectors import stored_parts
 from laminar.flow.connectors.sink_context import SinkContext
-from laminar.flow.kafka import clients, commit_log, pending, publisher, topic_reader
+from laminar.flow.kafka import clients, commit_log, publisher, topic_reader
 from laminar.storage.local.folder_store import FolderStore
 from tests.interop.kafka.broker import until
 
@@ -71,7 +72,7 @@ def test_commits_reuse_one_id_and_producer_and_leave_nothing(broker, worker, sto
 
 
 def test_a_crash_between_commit_and_cleanup_repeats_nothing(broker, worker, store, monkeypatch):
-    monkeypatch.setattr(pending, "PART_BYTES", 64)
+    monkeypatch.setattr(stored_parts, "PART_BYTES", 64)
     monkeypatch.setattr(commit_log, "SCAN_OFFSETS", 1)
     topic = broker.create()
     sink = worker(topic, 1)
@@ -146,7 +147,7 @@ def test_each_row_is_committed_once_despite_a_fault_at_any_step(
         else:
             raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
 
-    monkeypatch.setattr(pending, "PART_BYTES", 100)
+    monkeypatch.setattr(stored_parts, "PART_BYTES", 100)
     topic, calls, create = broker.create(), Counter(), clients.Cluster.producer
     monkeypatch.setattr(clients.Cluster, "producer", lambda *it: Intercepted(create(*it), after))
     sink = worker(topic).attached(SinkContext(Intercepted(store, after), "sink/", 0, 2, 1))
