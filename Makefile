@@ -5,7 +5,7 @@
 #   make test-slow  run the tests that take about a second or more
 #   make test-clusters  run the tests on clusters of Ray and Dask
 #   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
-#   make test-interop  run the tests against Spark, Kafka, MinIO, Kubernetes and older releases
+#   make test-interop  run the tests against Spark, Kafka, MinIO, PostgreSQL, Kubernetes and older releases
 #   make test-release  run the last release's tests of public behaviour against this code
 #   make test-pins  check that the pins of the environments in PINNED_ENVIRONMENTS are complete
 #   make test-lowest  run each kind of job, and the tests of the dependencies, with the oldest ones
@@ -56,7 +56,7 @@ NEWEST_PYTHON ?= python3.15
 FABRIC_TESTS ?= tests/arrow tests/net tests/node tests/partition tests/shuffle tests/wire \
     tests/test_blocking.py --ignore=tests/partition/test_buckets.py
 BENCH_ARGS ?=
-LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects sql testing uvloop
+LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects postgres sql testing uvloop
 # Between them, these use what each lower bound in pyproject.toml is for.
 LOWEST_TESTS := tests/io tests/partition/test_hashing.py tests/partition/test_buckets.py \
     tests/partition/test_hash_encodings.py \
@@ -65,7 +65,7 @@ LOWEST_TESTS := tests/io tests/partition/test_hashing.py tests/partition/test_bu
     tests/admin/test_metrics.py tests/wire/test_control.py \
     tests/security/test_datagram_seal.py tests/security/test_certificate_authority.py \
     tests/testing/test_network.py tests/net/test_tcp.py tests/cluster/etcd/test_client.py \
-    tests/flow/kafka/test_connectors.py tests/storage/cloud
+    tests/flow/kafka/test_connectors.py tests/flow/staging tests/storage/cloud
 # The first seed, and the first one not to run.
 SEEDS ?= 0 50000
 RESTART_SEEDS ?= 0 300
@@ -234,7 +234,7 @@ test-interop: $(VENV)/interop/.ready
 	$(VENV)/interop/bin/python -m pytest -n 2 --dist loadfile -m "interop and not nightly" \
 	    --timeout 400 tests/interop tests/compat $(PYTEST_ARGS)
 	$(VENV)/interop/bin/python -m benchmarks.namespace $(VENV)/interop/bin/$(PYTEST) \
-	    -m "interop and not nightly" tests/inputs tests/histories $(PYTEST_ARGS)
+	    -m "interop and not nightly" tests/inputs tests/histories tests/flow/staging $(PYTEST_ARGS)
 
 test-release: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.compat.gate $(RELEASE:%=--release %) $(RELEASE_TESTS:%=--tests %) \
@@ -313,7 +313,7 @@ simulate-consensus: $(VENV)/dev/.ready
 simulate-tasks: $(VENV)/dev/.ready
 	$(DEV)/python -m tests.task_simulation $(TASK_SEEDS) --jobs $(JOBS)
 
-# Needs minio. The cloud SDKs run in a network namespace without a route.
+# Needs minio and PostgreSQL. The cloud SDKs run in a network namespace without a route.
 simulate-histories: $(VENV)/dev/.ready
 	$(DEV)/python -m benchmarks.namespace \
 	    $(DEV)/python -m tests.histories $(HISTORY_SEEDS) --jobs $(JOBS)

@@ -125,7 +125,12 @@ class Stage:
         """Names the stateful step in messages."""
         if self.operator is not None and self.operator.name is not None:
             return f"the step {self.operator.name!r}"
-        methods = {Aggregates: "aggregate", Ranking: "top", steps.Custom: "fold"}
+        methods = {
+            Aggregates: "aggregate",
+            Ranking: "top",
+            steps.Custom: "fold",
+            steps.Upsert: "upsert",
+        }
         method = "join"
         if self.reduction is not None:
             method = methods.get(type(self.reduction), "deduplicate")

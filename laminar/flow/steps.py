@@ -132,6 +132,13 @@ class Deduplicate:
 
 
 @dataclass(frozen=True, slots=True)
+class Upsert:
+    """Passes the changes of each key on to a keyed sink, in order and on one worker."""
+
+    has_version: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Ttl:
     """Expires a key ``length_us`` after the latest timestamp in ``column`` of its rows."""
 
@@ -139,7 +146,7 @@ class Ttl:
     length_us: int
 
 
-Reduction: TypeAlias = Custom | Aggregates | Ranking | Deduplicate
+Reduction: TypeAlias = Custom | Aggregates | Ranking | Deduplicate | Upsert
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,9 +222,14 @@ def emits_updates(step: Step) -> bool:
     return any(map(emits_updates, step.inputs))
 
 
-def result_key(step: Step) -> tuple[str, ...]:
-    """The key of the windows or totals that this step passes on, which arrive in no fixed order."""
+def last_fold(step: Step) -> Fold | None:
+    """The fold whose results this step passes on, if there is one."""
     while isinstance(step.operation, Map | Filter | KeyBy):
         step = step.inputs[0]
-    fold = step.operation
-    return fold.by if isinstance(fold, Fold) and fold.window is not None else ()
+    return step.operation if isinstance(step.operation, Fold) else None
+
+
+def result_key(step: Step) -> tuple[str, ...]:
+    """The key of the windows or totals that this step passes on, which arrive in no fixed order."""
+    fold = last_fold(step)
+    return fold.by if fold is not None and fold.window is not None else ()

@@ -21,6 +21,7 @@ from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.windows import check_timezone
+from laminar.flow.staging.sink import StagedSink
 from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Step
 from laminar.partition.partitioner import column_index, key_names
 from laminar.support.numpy_scalars import python_value
@@ -112,7 +113,14 @@ class Stream:
     def write(self, sink: Sink, *, name: str | None = None) -> Job:
         """Write each row exactly once. For several sinks, see :func:`laminar.flow.combine`."""
         _check_sink(sink)
-        return Job(Step(steps.Write(sink, _checked_name(name)), (self.step,)))
+        rows, name = self, _checked_name(name)
+        if isinstance(sink, StagedSink) and (changes := sink.changes):
+            # A step that keeps state by the same key has put its results in order.
+            fold = steps.last_fold(self.step)
+            time = None if fold and set(fold.by) <= set(changes.key) else self.time
+            keyed = replace(self, time=time).key_by(*changes.key)
+            rows = keyed._fold(steps.Upsert(changes.version is not None), name and f"to {name}")
+        return Job(Step(steps.Write(sink, name), (rows.step,)))
 
     def _timed(self, time: steps.EventTime) -> Stream:
         if steps.is_keyed(self.step):

@@ -10,7 +10,7 @@ import logging
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import pyarrow as pa
@@ -61,11 +61,13 @@ class Files(FixedSource):
     kind: str = "files"
     ordered: bool = True
     options: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
+    has_one_reader: bool = field(default=False, repr=False)
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         options, kinds = self.options, Kinds(self.options.format)
         first, rules, outputs = FIRST_RUN.get()
+        has_one_reader = outputs.has_changes
         outputs = outputs if rules.since_0_4 else Outputs()
         table, texts = outputs.table, outputs.texts
         earlier = list(first) if rules.legacy and isinstance(first, Mapping) else []
@@ -86,6 +88,7 @@ class Files(FixedSource):
         pieces = tuple(runs_of(splits, len(splits) // LANES if rules.since_0_4 else 1))
         row_bytes = max(fact.row_bytes for fact in facts)
         planned = replace(self, pieces=pieces, schema=schema, row_bytes=row_bytes)
+        planned = replace(planned, has_one_reader=has_one_reader)
         moved = {given: name for given in self.inputs if (name := known_name(given)) != given}
         seen = {_known_file(fact.source.name, moved): fact.fingerprint for fact in facts}
         return planned, seen | recorded(options, rules)

@@ -243,7 +243,7 @@ class OutputCheck:
     run: JobCheck
     sink: str
     is_wrapped: bool
-    """Whether checkpoints have the transactions of a user's sink, and so no receipts."""
+    """Whether checkpoints have the transactions of a user's or a staged sink, and no receipts."""
 
     @property
     def transactions(self) -> Sequence[Json]:
@@ -277,7 +277,7 @@ class OutputCheck:
                 "record of that: this job may repeat rows that were moved away"
             )
         else:
-            self._require_consent(output)
+            self.require_consent(output)
         run.ahead = max(run.ahead, last.id, key=lambda commit: commit.record)
 
     def check_shared(
@@ -324,7 +324,7 @@ class OutputCheck:
             return
         # An empty folder may only be unmounted, and have the old files later.
         kind = EmptySourcesError if oldest_ns == math.inf else OutputError
-        self._require_consent(output, kind, ". If this is another job, give it another name")
+        self.require_consent(output, kind, ". If this is another job, give it another name")
 
     def _predecessors(
         self,
@@ -417,9 +417,10 @@ class OutputCheck:
         job, store = self.run.job, self.run.store
         return f"{output} has rows of the job {job!r} that its store {store} has no record of"
 
-    def _require_consent(
+    def require_consent(
         self, output: object, kind: type[OutputError] = OutputError, hint: str = ""
     ) -> None:
+        """Refuse an output with rows that the store lacks, unless the run allows duplicates."""
         problem = self._unrecorded(output)
         if not self.run.allow_duplicates:
             raise kind(

@@ -127,6 +127,8 @@ class FixedSource:
     """Marks a source whose input must not change between runs, so that its end is final."""
 
     __slots__ = ()
+    has_one_reader: bool
+    """Whether one worker reads all splits, to keep the order of the files."""
 
 
 class WatchedSource:
@@ -134,7 +136,7 @@ class WatchedSource:
 
     __slots__ = ()
     has_one_reader: bool
-    """Whether one worker reads all splits, to keep the order of a table's commits."""
+    """Whether one worker reads all splits, to keep the order of files or of a table's commits."""
 
 
 class EventTimes(NamedTuple):

@@ -45,6 +45,17 @@ def table_version(commit: CommitId) -> int:
     return commit.epoch << _NUMBER_BITS | commit.number
 
 
+def registrations_in(table: StagedFolder) -> list[Registration]:
+    """The registrations in a table's folder."""
+    return Registration.among(table.names(REGISTRATIONS))
+
+
+def register_in(table: StagedFolder, added: Registration, removed: Sequence[Registration]) -> None:
+    """Change the registrations in a table's folder."""
+    table.replace(f"{REGISTRATIONS}/{added}", b"")
+    table.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
+
+
 class TableCheck:
     """A :class:`.SharedOutput`. ``store_of`` opens the staging folder of an identity."""
 
@@ -99,13 +110,12 @@ class TableCheck:
 
     def registrations(self) -> list[Registration]:
         """See :class:`.SharedOutput`."""
-        return Registration.among(self._files.names(REGISTRATIONS))
+        return registrations_in(self._files)
 
     def register(self, added: Registration, removed: Sequence[Registration]) -> None:
         """See :class:`.SharedOutput`."""
         with self._sink.errors():
-            self._files.replace(f"{REGISTRATIONS}/{added}", b"")
-            self._files.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
+            register_in(self._files, added, removed)
 
     def _committed_ns(self, identity: str) -> float:
         """A mark is written after its rows were read. Without one, no input is known to be new."""

@@ -72,7 +72,7 @@ class _Connection:
 
 @dataclass(frozen=True)
 class TableSink(ParquetFolder):
-    """See :func:`delta` and :func:`iceberg`."""
+    """See :func:`appending_delta` and :func:`iceberg`."""
 
     connection: _Connection | None = None
 
@@ -185,19 +185,14 @@ def _files(segments: Sequence[Segment]) -> list[File]:
     return [File(published_name(file), 0, file.rows, file.size_bytes, "") for file in segments]
 
 
-def delta(
+def appending_delta(
     path: str | os.PathLike[str],
-    *,
-    compression: Codec = "snappy",
-    partition_by: str | Sequence[str] = (),
-    file_bytes: int | None = None,
-    file_age_s: float = 0.0,
-) -> Sink:
-    """Append to the Delta table at a path or URI, exactly once. Requires the extra ``delta``.
-
-    A missing table is created from the first rows, partitioned by ``partition_by``; an existing
-    one keeps its types and partitioning. The other arguments are those of :func:`parquet`.
-    """
+    compression: Codec,
+    partition_by: str | Sequence[str],
+    file_bytes: int | None,
+    file_age_s: float,
+) -> TableSink:
+    """The sink of :func:`laminar.flow.delta` without a key."""
     place = absolute(os.fspath(path))
     writing = file_options(partition_by, file_bytes, f"delta:{place}")
     return TableSink(place, compression, "delta", writing, file_age_s)

@@ -15,7 +15,9 @@ from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.table_sink import TableSink
 from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
 from laminar.flow.operators.aggregates import Aggregates
-from laminar.flow.steps import Filter, Map
+from laminar.flow.staging.delta_sink import KeyedDeltaSink
+from laminar.flow.staging.sink import StagedSink
+from laminar.flow.steps import Filter, Map, Upsert
 from laminar.io.commit.tables import Table, load_table
 from laminar.io.nested import is_text
 from laminar.io.output_options import OutputOptions
@@ -48,6 +50,7 @@ def outputs_by_source(
             plain_folders=tuple(plain_folders),
             is_filtered=_is_filtered(source, stages),
             order=_order(source, stages),
+            has_changes=any(_takes_changes_by_arrival(stage, source) for stage in stages),
         )
     return outputs
 
@@ -59,7 +62,7 @@ def _written_tables(
     tables, columns = {}, {}
     for stage in plan.stages:
         for branch in stage.outputs:
-            if isinstance(branch.sink, TableSink):
+            if isinstance(branch.sink, TableSink | KeyedDeltaSink):
                 with suppress(OutputError):  # planning the sink reports it
                     tables[branch.name] = open_table(branch.sink.writing)
                     columns[branch.name] = tables[branch.name].schema_for(pa.schema([]))
@@ -73,9 +76,10 @@ def _direct_file_sinks(plan: Plan, source: SourceStage) -> Iterator[str]:
         if not any(isinstance(operation, Map) for operation in branch.operations):
             links.add(branch.name)
     for stage in plan.stages:
-        if stage.operator is None and any(link.name in links for link in stage.inputs):
+        keeps_rows = stage.operator is None or isinstance(stage.reduction, Upsert)
+        if keeps_rows and any(link.name in links for link in stage.inputs):
             for output in stage.outputs:
-                if isinstance(output.sink, ParquetFolder):
+                if isinstance(output.sink, ParquetFolder | KeyedDeltaSink):
                     yield output.name
 
 
@@ -98,12 +102,22 @@ def _is_filtered(source: SourceStage, stages: list[Stage]) -> bool:
 def _places(branch: Branch, table: Table | None) -> list[str]:
     """The names under which a watched folder could meet the output of a sink."""
     sink = branch.sink
+    if isinstance(sink, StagedSink):
+        own = [sink.path] if isinstance(sink, KeyedDeltaSink) else []
+        return own if sink.rejected is None else [*own, sink.rejected]
     if not isinstance(sink, ParquetFolder):
         return []
     if sink.kind != "iceberg":
         return [sink.path]
     folders = [table.folder.removesuffix("/data")] if table else []
     return [str(sink.writing.table), *folders]
+
+
+def _takes_changes_by_arrival(stage: Stage, source: SourceStage) -> bool:
+    """Whether only the order in which the source is read decides the last change of a key."""
+    if stage.reduction != Upsert(has_version=False) or stage.order is not None:
+        return False
+    return any(link.name == branch.name for link in stage.inputs for branch in source.outputs)
 
 
 def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indirect"] | None:
@@ -114,6 +128,8 @@ def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indir
     are_direct = []
     for stage in stages:
         reduction, inputs = stage.reduction, {link.name for link in stage.inputs}
+        if _takes_changes_by_arrival(stage, source):
+            are_direct.append(True)
         if not (isinstance(reduction, Aggregates) and reduction.is_ordered):
             continue
         if reduction.time is None or inputs & by_clock:

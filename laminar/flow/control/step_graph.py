@@ -17,7 +17,7 @@ from laminar.flow.control.traits import target_of, traits_of
 from laminar.flow.execution_plan import Branch, Plan
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
-from laminar.flow.steps import Custom, Deduplicate, Fold, Join, Reduction, Session, Window
+from laminar.flow.steps import Custom, Deduplicate, Fold, Join, Reduction, Session, Upsert, Window
 from laminar.state.snapshot import Json
 
 Entry: TypeAlias = dict[str, Json]
@@ -161,6 +161,8 @@ def _reduction(reduction: Reduction) -> Entry:
         return {"op": "top", "n": reduction.n, "order": reduction.order, "ties": reduction.ties}
     if isinstance(reduction, Deduplicate):
         return {"op": "deduplicate"}
+    if isinstance(reduction, Upsert):
+        return {"op": "upsert"}
     assert_never(reduction)
 
 

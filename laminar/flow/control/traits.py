@@ -23,6 +23,8 @@ from laminar.flow.connectors.file_sources import Files
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
 from laminar.flow.connectors.watching.source import Folder
+from laminar.flow.staging.databases.sink import DatabaseSink
+from laminar.flow.staging.delta_sink import KeyedDeltaSink
 from laminar.io.location import display_name, is_uri
 from laminar.support.redaction import without_secrets
 
@@ -44,6 +46,10 @@ def target_of(connector: object) -> str | None:
     if isinstance(connector, ParquetFolder):
         place = connector.path if connector.writing.table else absolute(connector.path)
         return _text(known_name(place))
+    if isinstance(connector, KeyedDeltaSink):
+        return _text(known_name(connector.path))
+    if isinstance(connector, DatabaseSink):
+        return str(connector)
     if type(connector).__module__.startswith("laminar.flow.kafka."):  # an optional extra
         return getattr(connector, "topic", None)
     return None

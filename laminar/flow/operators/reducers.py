@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias, assert_never
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -242,7 +242,7 @@ def reducer_of(fold: Fold, states: States) -> Reducer:
         return TopReducer(reduction, state)
     if isinstance(reduction, Deduplicate):
         return DeduplicateReducer(state)
-    assert_never(reduction)
+    raise TypeError(f"{reduction} keeps no state")
 
 
 def matching(keys: pa.RecordBatch) -> Selection:

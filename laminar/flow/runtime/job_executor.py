@@ -87,6 +87,8 @@ class Runtime:
             async with anyio.create_task_group() as tasks:
                 for run in runs:
                     tasks.start_soon(run.release_stalled_rows)
+                    for staged in run.staged:
+                        tasks.start_soon(staged.commit_backlog)
                     for number in range(len(run.stage.inputs)):
                         tasks.start_soon(run.receive, number)
                 sources = [SourceRun(reader, links, self.counts) for reader in self._readers]

@@ -200,7 +200,7 @@ class SourceReader:
     def _share(self, checkpointed: Iterable[str]) -> list[str]:
         source = self.stage.source
         planned = source.splits()
-        if isinstance(source, WatchedSource) and source.has_one_reader:
+        if isinstance(source, FixedSource | WatchedSource) and source.has_one_reader:
             return list(planned) if self._worker == 0 else []
         own = list(planned[self._worker :: self._workers])
         if isinstance(source, GrowingSource):

@@ -28,7 +28,7 @@ from laminar.flow.runtime.final_watermark import decode_watermark, encode_waterm
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.stage_states import Restore, StageStates
 from laminar.flow.runtime.watermarks import Report, Reports, format_time, is_stalled
-from laminar.flow.steps import Deduplicate, Fold, Join, Session, Window
+from laminar.flow.steps import Deduplicate, Fold, Join, Session, Upsert, Window
 from laminar.io.nested import is_bytes, is_text
 from laminar.io.schema import without
 
@@ -216,7 +216,7 @@ class _PassThrough(Operator):
 
 
 def _operator_of(operation: Fold | Join | None, watermark: int, states: States) -> Operator:
-    if operation is None:
+    if operation is None or isinstance(getattr(operation, "reduction", None), Upsert):
         return _PassThrough(watermark)
     if isinstance(operation, Join):
         return (AsofJoin if operation.asof else IntervalJoin)(operation, watermark, states)

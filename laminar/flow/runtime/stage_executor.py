@@ -20,6 +20,8 @@ from laminar.flow.operators.grouping import BATCH_BYTES_MAX
 from laminar.flow.runtime.input_alignment import Gate
 from laminar.flow.runtime.stage_core import Emitted, StageCore
 from laminar.flow.runtime.stage_output import ToSink
+from laminar.flow.runtime.staged_output import ToStagedSink
+from laminar.flow.staging.sink import StagedSink
 from laminar.model import BarrierFlags
 from laminar.wire.messages import Barrier, Data, Watermark
 
@@ -52,12 +54,15 @@ class StageRun:
         self._turn = anyio.Lock(fast_acquire=True)
         self._gate = Gate(len(stage.inputs))
         self._outputs = [links[name] for name in stage.output_links]
-        self.sinks: dict[str, ToSink] = {}
+        self.sinks: dict[str, ToSink | ToStagedSink] = {}
         # Late rows do not count as written.
         for branches, counter in ((stage.outputs, counts), (stage.late.values(), Counter())):
             for branch in branches:
-                if branch.sink is not None:
+                if isinstance(branch.sink, StagedSink):
+                    self.sinks[branch.name] = ToStagedSink(branch.name, branch.sink, epoch, counter)
+                elif branch.sink is not None:
                     self.sinks[branch.name] = ToSink(branch.name, branch.sink, epoch, counter)
+        self.staged = [sink for sink in self.sinks.values() if isinstance(sink, ToStagedSink)]
 
     async def receive(self, number: int) -> None:
         """Process one input until it ends."""
@@ -105,13 +110,18 @@ class StageRun:
             outgoing, done = await anyio.to_thread.run_sync(self._compute, emitted)
             for name, batch in outgoing:
                 await self._links[name].send(batch)
+            for sink in self.staged:
+                await sink.make_room()
 
     def _compute(self, emitted: Emitted) -> tuple[list[tuple[str, pa.RecordBatch]], bool]:
         """Write to sinks and collect rows to send; returns them, and whether ``emitted`` ended."""
-        outgoing, rows, size = [], 0, 0
+        outgoing: list[tuple[str, pa.RecordBatch]] = []
+        rows = size = 0
         for branch, batch in emitted:
             if branch.sink is not None:
                 self.sinks[branch.name].write(batch)
+                if any(sink.is_full for sink in self.staged):
+                    return outgoing, False
                 continue
             outgoing.append((branch.name, batch))
             rows += batch.num_rows

@@ -17,6 +17,8 @@ from laminar.flow.connectors.output_check import Receipt, is_checked, receipt_pr
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.sink_context import AttachableSink, SinkContext, sink_prefix
 from laminar.flow.connectors.sinks import Sink, Transaction
+from laminar.flow.runtime.staged_output import ToStagedSink
+from laminar.flow.staging.backlog import Backlog, is_staged
 from laminar.model import BarrierFlags
 from laminar.state.snapshot import Json
 from laminar.wire.messages import Barrier
@@ -81,17 +83,31 @@ class ToSink:
 
 
 def open_removed_sinks(
-    epoch: JobEpoch, sinks: Mapping[str, ToSink], *, is_committed: bool = False
+    epoch: JobEpoch, sinks: Mapping[str, object], *, is_committed: bool = False
 ) -> None:
     """Settle the transactions of late and dead-letter sinks that the job no longer has."""
     for name in epoch.transactions.keys() - sinks.keys():
         epoch.sink(name, partial(_refuse_rows, name, is_committed))
 
 
-def abandon_uncommitted(epoch: JobEpoch, sinks: Mapping[str, ToSink]) -> None:
+def abandon_uncommitted(epoch: JobEpoch, writers: Mapping[str, ToSink | ToStagedSink]) -> None:
     """Remove the output of earlier epochs that will never be committed. Blocks."""
     if epoch.node != min(epoch.nodes):
         return
+    for name, restored in epoch.transactions.items():
+        is_removed = name not in writers and any(map(is_staged, restored))
+        if is_removed and Backlog(epoch.store, sink_prefix(epoch.job, name)).has_rows(restored):
+            raise ConfigError(
+                f"the removed sink {name!r} has rows that it has not applied: restore the sink "
+                f"until it has, or discard them by deleting {sink_prefix(epoch.job, name)}rows in "
+                "the store"
+            )
+    sinks = {}
+    for name, writer in writers.items():
+        if isinstance(writer, ToStagedSink):
+            writer.recover()
+        else:
+            sinks[name] = writer
     # Sinks that share an output are cleaned up together, or each would delete the other's rows.
     outputs = {name: _output_of(writer.sink) for name, writer in sinks.items()}
     for name, output in outputs.items():
@@ -109,7 +125,7 @@ def _output_of(sink: Sink) -> object:
 
 
 def _refuse_rows(name: str, is_committed: bool, prepared: Sequence[Json]) -> None:
-    if _written(prepared) and not is_committed:
+    if not (is_committed or all(map(is_staged, _written(prepared)))):
         raise ConfigError(
             f"the last checkpoint has rows for the removed sink {name!r}: restore the sink, and "
             "remove it after a checkpoint that has no rows for it"

@@ -66,7 +66,7 @@ class ParquetWriter:
                 for number, array in enumerate(leaf_arrays(batch.columns)):
                     if pa.types.is_floating(array.type):
                         self._nans[number] += pc.is_nan(array).true_count
-                    _check_length(self._setup.table_columns[number], array)
+                    check_length(self._setup.table_columns[number], array)
 
     def close(self) -> None:
         """Write the footer."""
@@ -85,7 +85,8 @@ class ParquetWriter:
         self._sink.write(logical_types.restored(tail.getvalue().to_pybytes(), self._setup.logical))
 
 
-def _check_length(field: Field, array: Any) -> None:
+def check_length(field: Field, array: Any) -> None:
+    """Raise ``pyarrow.ArrowInvalid`` if a value is longer than the table's column allows."""
     if limit := tag(field, LENGTH_MAX):
         longest = pc.max(pc.utf8_length(array.cast(pa.large_string()))).as_py() or 0
         if longest > int(limit):

@@ -134,9 +134,9 @@ class Folder(WatchedSource):
         if text:
             more["text"] = text
         if not rules.since_0_4:
-            outputs = Outputs(order=outputs.order)
-        has_one_reader = False
-        if outputs.order == "direct":
+            outputs = Outputs(order=outputs.order, has_changes=outputs.has_changes)
+        has_one_reader = outputs.has_changes
+        if outputs.order == "direct" and not has_one_reader:
             has_one_reader = bool((available or folder._available()).versions)
         name = known_name(self.display)
         planned = replace(

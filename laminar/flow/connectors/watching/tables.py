@@ -47,8 +47,8 @@ def latest_version(root: str, key: str) -> Version | None:
 def unordered_note(why: str) -> str:
     """The warning for aggregates that depend on an order which the job cannot keep."""
     return (
-        f"first and last may not follow the order of the table's commits, because {why}: order "
-        "the rows with event_time()"
+        "first, last and the changes of a key may not follow the order of the table's commits, "
+        f"because {why}: order the rows with event_time()"
     )
 
 

@@ -13,11 +13,13 @@ from urllib.parse import unquote, urlsplit
 
 import deltalake
 import pyarrow as pa
+from deltalake.exceptions import CommitFailedError
 from deltalake.transaction import AddAction, create_table_with_add_actions
 
 from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.delta import schema as delta_schema
 from laminar.io.commit.delta.files import live_files, partition_of, removal_arguments
+from laminar.io.commit.delta.merge import Merge
 from laminar.io.commit.named_partition import spelled
 from laminar.io.commit.replacement import (
     EMPTY,
@@ -140,6 +142,26 @@ class DeltaTable:
             return True
         once = _properties(deltalake.Transaction(writer, version))
         return self._attempt(lambda: self._commit(self.folder, files, once))
+
+    def merge(self, merge: Merge, writer: str, version: int) -> bool:
+        """Merge into the version that was loaded last, and record ``version`` for ``writer``.
+
+        Returns False after a conflict. A merge may take long, so ``deltalake`` commits it after
+        other writers' commits, unless those touch its keys or files, or are by the same ``writer``.
+        """
+        before = self._version()
+        once = deltalake.CommitProperties(app_transactions=[deltalake.Transaction(writer, version)])
+        try:
+            if merge.rows.num_rows:
+                merge.execute(self._table, once)
+            if self.committed_version(writer) != version:  # no row has changed
+                self._commit(self.folder, [], once)
+        except CommitFailedError:
+            self._refresh()
+            if self._version() == before:
+                raise
+            return False
+        return True
 
     def _attempt(self, commit: Callable[[], None]) -> bool:
         """False if the commit failed and the table has a new version, which may be this commit."""

@@ -1,0 +1,77 @@
+"""Applies the backlog of a sink, one commit at a time.
+
+Invariant: the commits that reach a target are the backlog's, in order. A committer of an earlier
+epoch can only finish the commit that it has begun. Its successor tries the same commit, and the
+target takes one of the two.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import pyarrow as pa
+
+from laminar.checkpoint.history import is_superseded
+from laminar.checkpoint.log import JobLog
+from laminar.errors import NotFoundError, OutputError
+from laminar.flow.connectors.stored_parts import Part
+from laminar.flow.operators.grouping import concatenated
+from laminar.flow.staging.backlog import Backlog
+from laminar.flow.staging.sink import Commit, StagedSink, writer_name
+from laminar.model import Epoch
+from laminar.storage.cloud.request_threads import side_by_side
+from laminar.storage.store import Store
+
+CHUNK_BYTES: Final = 32 << 20
+"""A sink gets the rows of a commit in batches of about this size."""
+
+
+@dataclass(frozen=True, slots=True)
+class Committer:
+    """The committer of ``sink`` during one epoch."""
+
+    sink: StagedSink
+    backlog: Backlog
+    log: JobLog
+    epoch: Epoch
+    identity: str
+
+    def step(self) -> bool:
+        """Apply the next commit; False if the backlog is empty. Blocks."""
+        applied = self.backlog.applied()
+        try:
+            staged = self.backlog.next_commit(applied.id, self.epoch)
+            if staged is None:
+                return False
+            # After the commit is fixed in the store, where a successor will find it.
+            if is_superseded(self.log, self.epoch):
+                raise OutputError(f"a later epoch has taken over the commits to {self.sink}")
+            chunks = partial(_chunks, self.backlog.store, staged.parts)
+            writer = writer_name(self.identity)
+            self.sink.apply(Commit(staged.id, applied.recorded, writer, self.epoch, chunks))
+        except NotFoundError as error:
+            if self.backlog.applied().id > applied.id:  # a predecessor has finished this commit
+                return True
+            raise OutputError(
+                f"rows of a completed checkpoint for {self.sink} are lost ({error}): restore "
+                "them in the job's store"
+            ) from error
+        self.backlog.mark_applied(staged.id)
+        return True
+
+
+def _chunks(store: Store, parts: Sequence[Part]) -> Iterator[pa.RecordBatch]:
+    held: list[pa.RecordBatch] = []
+    held_bytes = 0
+    with closing(side_by_side(lambda part: part.read(store), parts)) as tables:
+        for part, table in zip(parts, tables, strict=True):
+            if held and (held_bytes >= CHUNK_BYTES or table.schema != held[0].schema):
+                yield from concatenated(held)
+                held, held_bytes = [], 0
+            held += table.to_batches()
+            held_bytes += part.size_bytes
+    yield from concatenated(held)

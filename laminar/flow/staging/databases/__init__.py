@@ -1,0 +1,1 @@
+"""The sink for tables of SQLite and PostgreSQL."""

@@ -1,0 +1,135 @@
+"""A table in a SQLite file."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from laminar.errors import ConfigError, OutputError
+from laminar.flow.staging.changes import ChangeColumns
+from laminar.flow.staging.databases.table import Connection, SqlTable, T, Types, Write, listed
+from laminar.flow.staging.databases.values import kind_of, portable
+from laminar.flow.staging.rejections import converting
+from laminar.flow.staging.sink import Commit
+from laminar.storage.cloud.retries import PATIENCE_S
+
+BOUND_ROWS_MAX: Final = 8192
+"""So many rows are Python objects at a time."""
+
+_TYPES: Final = {
+    "boolean": "INTEGER",
+    "integer": "INTEGER",
+    "duration": "INTEGER",
+    "float": "REAL",
+    "bytes": "BLOB",
+}
+"""All other kinds are text."""
+
+
+class SqliteTable(SqlTable):
+    """A table in the file at ``path``."""
+
+    is_remote = False
+    placeholders = ("?", "?", "?")
+
+    def __init__(self, path: str, names: Sequence[str], changes: ChangeColumns | None) -> None:
+        if len(names) > 1:
+            raise ConfigError(f"a SQLite file has no schemas: pass only the table {names[-1]!r}")
+        super().__init__(names, changes)
+        self.path = path
+
+    def __str__(self) -> str:
+        return f"the table {self._name!r} in {self.path}"
+
+    def prepare(self) -> None:
+        """Create a missing file, in the mode in which readers and the writer do not block."""
+        if not os.path.exists(self.path):
+            try:
+                os.makedirs(os.path.dirname(self.path), exist_ok=True)
+                Path(self.path).touch()
+            except OSError as error:
+                raise OutputError(f"cannot create {self.path}: {error.strerror}") from error
+            self._run(lambda connection: connection.execute("PRAGMA journal_mode = WAL").fetchall())
+        super().prepare()
+
+    def _run(self, work: Callable[[Connection], T]) -> T:
+        # Without mode=rw, a worker on a machine that lacks the file would create its own.
+        uri = f"{Path(self.path).as_uri()}?mode=rw"
+        try:
+            connection = sqlite3.connect(uri, timeout=PATIENCE_S, isolation_level=None, uri=True)
+            with closing(connection):
+                return work(connection)
+        except sqlite3.Error as error:
+            raise OutputError(f"cannot write to {self}: {error}") from error
+
+    def _begin(self, connection: Connection, commit: Commit | None = None) -> None:
+        connection.execute("BEGIN IMMEDIATE")
+
+    def _types(self, connection: Connection, table: str) -> Types:
+        return {row[1]: row[2] for row in connection.execute(f"PRAGMA table_info({table})")}
+
+    def _type_for(self, field: pa.Field[Any]) -> str:
+        return _TYPES.get(kind_of(field), "TEXT")
+
+    def _check_keyed(
+        self, connection: Connection, changes: ChangeColumns, schema: pa.Schema
+    ) -> None:
+        try:
+            connection.execute(f"EXPLAIN {self._insert(changes.key)}", [None] * len(changes.key))
+        except sqlite3.OperationalError as error:
+            if "ON CONFLICT" in str(error):
+                raise self._no_unique_key(changes) from error
+            raise
+        if changes.version is not None:
+            declared = self._types(connection, self._table)[changes.version].upper()
+            is_text = any(word in declared for word in ("CHAR", "CLOB", "TEXT"))
+            kind = kind_of(schema.field(changes.version))
+            if kind == "decimal" or (is_text and kind in ("integer", "float")):
+                raise self._unordered_version(changes)
+
+    def _writers(
+        self, connection: Connection, columns: Sequence[str], types: Types
+    ) -> tuple[Write, Write]:
+        condition = self._is_deleted(self.changes, lambda _: "?") if self.changes else ""
+        delete = f"DELETE FROM {self._table} AS stored WHERE {condition}"
+        execute = partial(_execute, connection)
+        return partial(execute, self._insert(columns)), partial(execute, delete)
+
+    def _insert(self, columns: Sequence[str]) -> str:
+        values = ", ".join("?" * len(columns))
+        # A table's own rule for conflicts could drop rows in silence, or end the transaction.
+        return (
+            f"INSERT OR ABORT INTO {self._table} AS stored ({listed(columns)}) VALUES ({values}) "
+            f"{self._on_conflict(columns)}"
+        )
+
+    def _rejection(self, error: Exception) -> str | None:
+        is_rejection = isinstance(error, sqlite3.IntegrityError | sqlite3.DataError)
+        return str(error) if is_rejection else None
+
+
+def _execute(connection: Connection, statement: str, rows: pa.RecordBatch) -> None:
+    for start in range(0, len(rows), BOUND_ROWS_MAX):
+        some = rows.slice(start, BOUND_ROWS_MAX)
+        columns = map(_bound, some.schema, some.columns)
+        connection.executemany(statement, zip(*columns, strict=True))
+
+
+def _bound(field: pa.Field[Any], column: Any) -> list[Any]:
+    kind = kind_of(field)
+    with converting(field.name):
+        values = portable(column, kind)
+        if kind == "float" and pc.is_nan(values).true_count:
+            raise ValueError("SQLite would store NaN as null")
+        if kind in ("integer", "duration"):
+            values = values.cast(pa.int64())
+        items: list[Any] = values.to_pylist()
+        return items

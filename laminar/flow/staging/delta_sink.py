@@ -1,0 +1,223 @@
+"""The Delta sink with a key: one ``MERGE`` for each commit."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, cast
+
+import numpy as np
+import pyarrow as pa
+
+from laminar.arrow.unifying import concat
+from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.output_check import OUTPUT_CHECK, Registration
+from laminar.flow.connectors.parquet_sink import Codec
+from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.table_check import register_in, registrations_in
+from laminar.flow.connectors.table_sink import appending_delta
+from laminar.flow.operators.grouping import where
+from laminar.flow.staging.changes import ChangeColumns, check_typed, is_version, stored_columns
+from laminar.flow.staging.rejections import RowError, converting, rejected_folder, write_rows
+from laminar.flow.staging.sink import Commit, StagedSink
+from laminar.flow.staging.target_check import RecordingTable
+from laminar.io.commit.tables import (
+    COMMIT_ATTEMPTS_MAX,
+    Table,
+    as_stored,
+    commit_with_retries,
+    load_table,
+    table_errors,
+)
+from laminar.io.conversion.cast import cast as exact_cast
+from laminar.io.hive import check_folders
+from laminar.io.location import display_name, is_uri, location
+from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.output_options import OutputOptions
+from laminar.io.schema import arranged, check_columns, conform
+from laminar.io.target import Target
+from laminar.io.write.derived import derive, with_derived
+from laminar.io.write.parquet_writer import check_length
+from laminar.io.write.staged_folder import StagedFolder
+from laminar.storage.cloud.retries import with_retries
+
+if TYPE_CHECKING:
+    from laminar.io.commit.delta.table import DeltaTable
+
+
+@dataclass(frozen=True, kw_only=True)
+class KeyedDeltaSink(StagedSink):
+    """See :func:`delta`."""
+
+    path: str
+    writing: OutputOptions
+    compression: Codec
+    changes: ChangeColumns
+    kind: str = "keyed delta"
+
+    def __str__(self) -> str:
+        return display_name(location(self.path))
+
+    def planned(self, *, resuming: bool) -> StagedSink:
+        """Check that the table matches the store, and adopt its partitioning."""
+        check = OUTPUT_CHECK.get()
+        table = check.run.open_table(self.writing) if check else load_table(self.writing)
+        with table_errors(self.writing):
+            _DeltaRecords(self, table).check(is_remote=is_uri(self.path))
+        return replace(self, writing=table.writing)
+
+    def accept(self, schema: pa.Schema) -> None:
+        """Create a missing table, and check that it can hold such rows."""
+        table, stream = load_table(self.writing), f"the stream to {self}"
+        schema = with_derived(schema, self.writing.derived, stream)
+        check_columns(schema, self.writing.partition_by, stream)
+        with table_errors(self.writing):
+            if not table.schema_for(pa.schema([])):
+                columns = stored_columns(schema, self.changes)
+                check_typed(columns, self)
+                check_folders(columns, self.writing.partition_by)
+                with_retries(self.path, partial(table.create, columns))
+            self._fit(schema, table)
+
+    def apply(self, commit: Commit) -> None:
+        """Merge the last change of each key, unless the table has this commit."""
+        from laminar.io.commit.delta.merge import Merge  # deltalake is an optional extra
+
+        table = self._table
+
+        def is_due() -> bool:
+            table.has(commit.writer, commit.id)  # loads the latest version
+            return commit.is_due(table.committed_version(commit.writer), self)
+
+        with table_errors(self.writing):
+            if not with_retries(self.path, is_due):
+                return
+            rows, changes = self._latest(commit, table), self.changes
+            merge = Merge(rows, changes.key, changes.version, changes.deleted, self.compression)
+
+            def attempt() -> bool:
+                return not is_due() or table.merge(merge, commit.writer, commit.id)
+
+            if not commit_with_retries(partial(with_retries, self.path, attempt)):
+                raise OutputError(
+                    f"cannot commit to {self}: {COMMIT_ATTEMPTS_MAX} conflicts with other writers "
+                    "of the same files; let them commit less often, and run the job again"
+                )
+
+    @cached_property
+    def _table(self) -> DeltaTable:
+        return cast("DeltaTable", load_table(self.writing))
+
+    def _fit(self, schema: pa.Schema, table: Table) -> pa.Schema:
+        """The columns of the table that rows of ``schema`` write."""
+        wanted = table.schema_for(pa.schema([]))
+        columns = stored_columns(schema, self.changes, wanted.names)
+        as_stored(columns, table, Target(out=self.path, writing=self.writing))
+        version = self.changes.version
+        if version is not None and not is_version(wanted.field(version).type):
+            raise OutputError(f"the version column {version!r} of {self} must be a number or time")
+        return pa.schema([wanted.field(name) for name in columns.names])
+
+    def _latest(self, commit: Commit, table: Table) -> pa.RecordBatch:
+        """The last change of each key, in the table's types."""
+        converted: list[pa.RecordBatch] = []
+
+        def convert(columns: pa.Schema, rows: pa.RecordBatch) -> None:
+            converted.append(self.changes.latest(self._converted(rows, columns)))
+
+        for number, chunk in enumerate(commit.chunks()):
+            schema = with_derived(chunk.schema, self.writing.derived, f"the stream to {self}")
+            write_rows(self, commit, number, chunk, partial(convert, self._fit(schema, table)))
+        if len(converted) <= 1:
+            return next(iter(converted), pa.record_batch({}))
+        schema = pa.unify_schemas([rows.schema for rows in converted])
+        whole = concat([conform(arranged(rows, schema), schema) for rows in converted])
+        converted.clear()
+        return self.changes.latest(whole)
+
+    def _converted(self, rows: pa.RecordBatch, columns: pa.Schema) -> pa.RecordBatch:
+        """Raises :class:`RowError`. Only the key and the version of a deletion are converted."""
+        changes, derived = self.changes, self.writing.derived
+        with converting(", ".join(column.source for column in derived)):
+            rows = derive(rows, derived, with_derived(rows.schema, derived, str(self)))
+        is_deletion = changes.deletions(rows)
+        kept, arrays = where(rows, ~is_deletion), {}
+        positions = pa.array(np.cumsum(~is_deletion) - 1, mask=is_deletion)
+        for field in columns:
+            source = rows if field.name in changes.required else kept
+            with converting(field.name):
+                values = exact_cast(source[field.name], field.type)
+                for leaf, array in zip(leaves([field]), leaf_arrays([values]), strict=True):
+                    check_length(leaf, array)
+            if values.null_count and not field.nullable:
+                raise RowError(f"column {field.name!r} is null, which the table does not allow")
+            arrays[field.name] = values if source is rows else values.take(positions)
+        if changes.deleted is not None:
+            arrays[changes.deleted] = pa.array(is_deletion)
+        return pa.record_batch(arrays)
+
+
+class _DeltaRecords(RecordingTable):
+    def __init__(self, sink: KeyedDeltaSink, table: Table) -> None:
+        self._sink, self._table, self._files = sink, table, StagedFolder(sink.path)
+
+    def __str__(self) -> str:
+        return str(self._sink)
+
+    def recorded(self, writer: str) -> int:
+        # The table was opened before the store was read, and an overlapping run may have committed.
+        table = load_table(self._sink.writing)
+        return with_retries(self._sink.path, partial(table.committed_version, writer))
+
+    def has_rows(self) -> bool:
+        return bool(with_retries(self._sink.path, self._table.live_files))
+
+    def registrations(self) -> list[Registration]:
+        return registrations_in(self._files)
+
+    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
+        with table_errors(self._sink.writing):
+            register_in(self._files, added, removed)
+
+
+def delta(
+    path: str | os.PathLike[str],
+    *,
+    compression: Codec = "snappy",
+    partition_by: str | Sequence[str] = (),
+    file_bytes: int | None = None,
+    file_age_s: float = 0.0,
+    key: str | Sequence[str] | None = None,
+    version: str | None = None,
+    deleted: str | None = None,
+    rejected: str | os.PathLike[str] | None = None,
+) -> Sink:
+    """Write to the Delta table at a path or URI, exactly once. Requires the extra ``delta``.
+
+    A missing table is created from the first rows, partitioned by ``partition_by``; an existing
+    one keeps its types and partitioning.
+
+    Without ``key``, rows are appended, and the other arguments are those of :func:`parquet`. With
+    ``key``, the table keeps the last change of each key; ``version``, ``deleted`` and ``rejected``
+    are those of :func:`database`.
+    """
+    appending = appending_delta(path, compression, partition_by, file_bytes, file_age_s)
+    changes = ChangeColumns.of(key, version, deleted)
+    if changes is None:
+        if rejected is not None:
+            raise ConfigError("a Delta sink sets rows aside only with a key: omit rejected")
+        return appending
+    if file_bytes is not None or file_age_s:
+        raise ConfigError(
+            "file_bytes and file_age_s apply only without a key: to merge less often, raise "
+            "checkpoint_every_s"
+        )
+    return KeyedDeltaSink(
+        path=appending.path,
+        writing=appending.writing,
+        compression=compression,
+        changes=changes,
+        rejected=rejected_folder(rejected),
+    )

@@ -1,0 +1,140 @@
+"""Finds the rows that a target rejects, and sets them aside or fails the job.
+
+Invariant: a rejected row is durable in the folder ``rejected`` before its commit ends. The other
+rows have the effect that they would have had without it.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from laminar.errors import ConfigError, OutputError
+from laminar.flow.connectors.parquet_sink import absolute
+from laminar.flow.operators.grouping import Ints, where, with_column
+from laminar.flow.staging.sink import Commit, StagedSink
+from laminar.io.location import display_name, location
+from laminar.io.read.sources import reason as reason_of
+from laminar.io.write.staged_folder import StagedFolder
+from laminar.partition.gather import gather_rows
+
+REASON: Final = "_error"
+"""The column that is added to rejected rows."""
+
+SHOWN_COLUMNS_MAX: Final = 4
+SHOWN_CHARS_MAX: Final = 100
+REASON_CHARS_MAX: Final = 500
+
+_log = logging.getLogger(__name__)
+
+
+class RowError(Exception):
+    """The target rejects a value in some row. The message is the reason."""
+
+
+@contextmanager
+def converting(column: str) -> Iterator[None]:
+    """Turn the failure to convert a value of ``column`` into a :class:`RowError`."""
+    try:
+        yield
+    except (ValueError, TypeError, KeyError, OverflowError, pa.ArrowNotImplementedError) as error:
+        raise RowError(f"column {column!r}: {error}") from error
+
+
+def rejected_folder(rejected: str | os.PathLike[str] | None) -> str | None:
+    """Validate the argument ``rejected``."""
+    if not isinstance(rejected, str | os.PathLike | None):
+        raise ConfigError(f"rejected must be a folder or a URI, got {type(rejected).__name__}")
+    return None if rejected is None else absolute(os.fspath(rejected))
+
+
+def write_rows(
+    sink: StagedSink,
+    commit: Commit,
+    number: int,
+    rows: pa.RecordBatch,
+    write: Callable[[pa.RecordBatch], None],
+) -> None:
+    """Write the chunk ``number`` of a commit, without the rows that the target rejects.
+
+    ``write`` has no effect if it raises :class:`RowError`. It then gets each half of its rows.
+    """
+    reasons: dict[int, str] = {}
+    for position, reason in _rejections(sink, rows, write):
+        reasons[position] = reason[:REASON_CHARS_MAX]
+        if sink.rejected is None:
+            raise OutputError(
+                f"{_describe(sink, rows, position, reasons[position])}. Change the table to take "
+                "the row, or pass rejected=FOLDER to the sink to set such rows aside; then run "
+                "the job again"
+            )
+    if sink.rejected is None or not reasons:
+        return
+    positions = sorted(reasons)
+    texts = pa.array([reasons[position] for position in positions], pa.string())
+    name = f"{commit.id:012}-{number:04}-{commit.writer}.parquet"
+    _save(with_column(gather_rows(rows, np.array(positions)), REASON, texts), sink.rejected, name)
+    first = _describe(sink, rows, positions[0], reasons[positions[0]])
+    _log.warning("set %d rows aside in %s: %s", len(positions), _shown(sink.rejected), first)
+
+
+def _rejections(
+    sink: StagedSink, rows: pa.RecordBatch, write: Callable[[pa.RecordBatch], None]
+) -> Iterator[tuple[int, str]]:
+    is_complete = np.ones(len(rows), np.bool_)
+    for name, is_missing in sink.changes.missing_values(rows) if sink.changes else ():
+        for position in np.flatnonzero(is_missing & is_complete).tolist():
+            yield position, f"column {name!r} is null or NaN, and a key or version needs a value"
+        is_complete &= ~is_missing
+    if is_complete.any():
+        yield from _halving(where(rows, is_complete), np.flatnonzero(is_complete), write)
+
+
+def _halving(
+    rows: pa.RecordBatch, positions: Ints, write: Callable[[pa.RecordBatch], None]
+) -> Iterator[tuple[int, str]]:
+    try:
+        write(rows)
+        return
+    except RowError as error:
+        reason = str(error)
+    if len(rows) == 1:
+        yield int(positions[0]), reason
+        return
+    half = len(rows) // 2
+    yield from _halving(rows[:half], positions[:half], write)
+    yield from _halving(rows[half:], positions[half:], write)
+
+
+def _describe(sink: StagedSink, rows: pa.RecordBatch, position: int, reason: str) -> str:
+    names = sink.changes.key if sink.changes else rows.schema.names[:SHOWN_COLUMNS_MAX]
+    values = []
+    for name in names:
+        try:
+            text = repr(rows[name][position].as_py())
+        except (ValueError, OverflowError):  # Python's dates end with the year 9999
+            text = str(rows[name].slice(position, 1)).strip("[]\n ")
+        values.append(f"{name}={text[:SHOWN_CHARS_MAX]}")
+    return f"{sink} rejects the row with {', '.join(values)}: {reason}"
+
+
+def _save(rows: pa.RecordBatch, folder: str, name: str) -> None:
+    content = pa.BufferOutputStream()
+    try:
+        pq.write_table(pa.table(rows), content)
+        StagedFolder(folder).replace(name, content.getvalue().to_pybytes())
+    except (OSError, pa.ArrowException) as error:
+        raise OutputError(
+            f"cannot write rejected rows to {_shown(folder)}: {reason_of(error)}"
+        ) from error
+
+
+def _shown(folder: str) -> str:
+    return display_name(location(folder))

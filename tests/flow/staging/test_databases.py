@@ -1,0 +1,285 @@
+"""What is particular to SQLite and PostgreSQL."""
+
+import threading
+import traceback
+import uuid
+from contextlib import closing
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+
+from laminar import flow
+from laminar.errors import ConfigError, LaminarError, OutputError
+from laminar.flow.staging.databases.table import SqlTable
+from laminar.storage.cloud import retries
+from tests.flow.staging.targets import POSTGRES, Staging, needs_postgres, on, on_databases, run
+from tests.postgres_server import PASSWORD, Postgres
+
+NOON, ID = datetime.fromisoformat("2025-01-02 12:00"), uuid.UUID(int=7)
+TEXT = 'a,"b"\r\n\\.\n\\N'
+VALUES = [
+    # The column; its value in SQLite, and in PostgreSQL.
+    (pa.array([True]), 1, True),
+    (pa.array([2**32 - 1], pa.uint32()), 2**32 - 1, 2**32 - 1),
+    (pa.array([0.1 + 0.2]), 0.1 + 0.2, 0.1 + 0.2),
+    (pa.array([float("-inf")], pa.float16()), float("-inf"), float("-inf")),
+    (
+        pa.array([Decimal("-12345678901234567890.10")]),
+        "-12345678901234567890.10",
+        Decimal("-12345678901234567890.10"),
+    ),
+    (pa.array([""]), "", ""),
+    (pa.array([TEXT], pa.string_view()), TEXT, TEXT),
+    (pa.array([b"\0\xff\\"]), b"\0\xff\\", b"\0\xff\\"),
+    (pa.array([ID.bytes], pa.uuid()), str(ID), ID),
+    (pa.array([NOON.date()], pa.date64()), "2025-01-02", date(2025, 1, 2)),
+    (pa.array([time(1, 2, 3)], pa.time32("s")), "01:02:03.000000", time(1, 2, 3)),
+    (pa.array([NOON], pa.timestamp("ms")), "2025-01-02 12:00:00.000000", NOON),
+    (
+        pa.array([NOON], pa.timestamp("s", "+09:00")),
+        "2025-01-02 12:00:00.000000Z",
+        NOON.replace(tzinfo=UTC),
+    ),
+    (
+        pa.array([timedelta(days=-400)], pa.duration("s")),
+        -400 * 86_400 * 10**6,
+        timedelta(days=-400),
+    ),
+    (
+        pa.array([{"é": [1, None], "b": b"a"}]),
+        '{"é": [1, null], "b": "YQ=="}',
+        {"é": [1, None], "b": "YQ=="},
+    ),
+    (pa.array([[("a", 1)]], pa.map_(pa.string(), pa.int8())), '{"a": 1}', {"a": 1}),
+]
+
+
+@on_databases
+@pytest.mark.parametrize("key", [None, "k"])
+def test_values_arrive_unchanged(target, staging, key):
+    columns = {
+        f"c{number}": pa.concat_arrays([column, pa.nulls(1, column.type)])
+        for number, (column, _, _) in enumerate(VALUES)
+    }
+    staging(key=key).write(k=[1, 2], **columns)
+    expected = [value[1 if target.kind == "sqlite" else 2] for value in VALUES]
+    assert target.rows() == [(1, *expected), (2, *[None] * len(VALUES))]
+
+
+@on(POSTGRES)
+def test_postgres_parses_values_as_the_types_of_its_columns(target, staging):
+    target.execute(f"ALTER DATABASE {target.url.rpartition('/')[2]} SET TimeZone = 'Asia/Tokyo'")
+    target.execute(
+        "CREATE TYPE mood AS ENUM ('glad'); CREATE TABLE t (k uuid PRIMARY KEY, mood mood, "
+        "tags text[], doc jsonb, at timestamptz, note text, raw bytea, n int DEFAULT 4)"
+    )
+    row = {"mood": "glad", "tags": ['a"\\', None, "NULL"], "doc": '{"a": 1}', "at": NOON}
+    row |= {"note": "é".encode(), "raw": "\\x00"}
+    key = uuid.UUID(int=0xABC)
+    rows = [{"k": text, **row} for text in (str(key), str(key).upper())]
+    staging(key="k").write(pa.RecordBatch.from_pylist(rows))
+    at = NOON.replace(tzinfo=UTC)
+    assert target.rows() == [(key, "glad", row["tags"], {"a": 1}, at, "é", b"\\x00", 4)]
+
+
+@pytest.mark.parametrize(
+    ("target", "declared", "values", "reason"),
+    [
+        ("sqlite", "REAL", [float("nan")], "NaN"),
+        ("sqlite", "INTEGER", pa.array([2**63], pa.uint64()), "not in range"),
+        ("sqlite", "TEXT", pa.array([1], pa.timestamp("ns")), "lose data"),
+        ("sqlite", "TEXT", [[float("inf")]], "JSON"),
+        ("sqlite", "INT NOT NULL ON CONFLICT IGNORE", pa.nulls(1, pa.int8()), "NOT NULL"),
+        *(
+            pytest.param("postgres", *case, marks=needs_postgres)
+            for case in [
+                ("int", [1.5], "column 'v': invalid input"),
+                ("varchar(2)", ["abc"], "too long"),
+                ("text", ["a\0b"], "0x00"),
+                ("bigint REFERENCES t DEFERRABLE INITIALLY DEFERRED", [5], "foreign key"),
+            ]
+        ),
+    ],
+    indirect=["target"],
+)
+def test_a_value_that_would_change_is_rejected(target, staging, declared, values, reason):
+    target.execute(f"CREATE TABLE t (k BIGINT PRIMARY KEY, v {declared})")
+    with pytest.raises(OutputError, match=f"rejects the row with k=1: .*{reason}"):
+        staging(key="k").write(k=[1], v=values)
+
+
+@on_databases
+def test_keys_can_exchange_unique_values_within_a_commit(target, staging):
+    target.execute("CREATE TABLE t (k BIGINT PRIMARY KEY, v TEXT UNIQUE)")
+    staging = staging(key="k")
+    staging.write(k=[1, 2], v=["a", "b"])
+    staging.write(k=[1, 2, 1], v=["c", "a", "b"])
+    assert target.rows() == [(1, "b"), (2, "a")]
+
+
+@on_databases
+@pytest.mark.parametrize(
+    ("columns", "message"),
+    [
+        ("k INT, v INT", "no primary key or unique index"),
+        ("k INT, v INT, PRIMARY KEY (k, v)", "no primary key or unique index"),
+        ("k INT PRIMARY KEY, v TEXT", "would compare the versions in 'v' as text"),
+    ],
+)
+def test_a_table_that_cannot_keep_the_last_change_is_refused(target, staging, columns, message):
+    target.execute(f"CREATE TABLE t ({columns})")
+    with pytest.raises(OutputError, match=message):
+        staging(key="k", version="v").prepare([pa.record_batch({"k": [1], "v": [1]})])
+
+
+@on_databases
+def test_the_name_of_a_table_is_quoted(target, staging):
+    name = table = 'Odd"; DROP TABLE t; -- %s'
+    if target.kind == "postgres":
+        target.execute('CREATE SCHEMA "Shop"')
+        table = f"Shop.{name}"
+    staging(table=table, key="k").write(k=[1])
+    schema = '"Shop".' if target.kind == "postgres" else ""
+    assert target.execute(f'SELECT k FROM {schema}"Odd""; DROP TABLE t; -- %s"') == [(1,)]
+
+
+@on_databases
+def test_rows_are_appended_once_if_a_commit_is_repeated(target, staging, monkeypatch):
+    staging = staging()
+    staging.checkpoint(pa.record_batch({"k": [1, 1, None]}))
+    monkeypatch.setattr(staging.backlog, "mark_applied", lambda _: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        staging.commit()
+    monkeypatch.undo()
+    staging.write(k=[2])
+    assert target.rows() == [(1,), (1,), (2,), (None,)]
+
+
+@on_databases
+def test_a_reader_sees_no_part_of_a_commit(target, staging, monkeypatch):
+    staging, seen, record = staging(key="k"), [], SqlTable._record
+    staging.write(k=[1], v=[1])
+
+    def read_and_record(*arguments):
+        seen.append(target.rows())
+        record(*arguments)
+
+    monkeypatch.setattr(SqlTable, "_record", read_and_record)
+    staging.write(k=[1, 2], v=[2, 2])
+    assert (seen, target.rows()) == ([[(1, 1)]], [(1, 2), (2, 2)])
+
+
+@on(POSTGRES)
+def test_a_paused_committer_does_not_block_its_successor(target, staging, monkeypatch):
+    staging, record = staging(), SqlTable._record
+    staging.checkpoint(pa.record_batch({"k": [1]}))
+
+    def pause_in_the_transaction(*arguments):
+        monkeypatch.undo()
+        staging.epoch += 1
+        staging.commit()
+        record(*arguments)
+
+    monkeypatch.setattr(SqlTable, "_record", pause_in_the_transaction)
+    staging.commit()
+    assert target.rows() == [(1,)]
+
+
+@pytest.mark.parametrize(
+    "moment", [pytest.param(it, marks=needs_postgres) for it in ("before", "after")]
+)
+def test_a_commit_survives_a_crash_of_the_server(tmp_path, monkeypatch, moment):
+    import psycopg
+
+    execute = psycopg.Connection.execute
+    with Postgres() as server:
+        staging = Staging(flow.database(server.url(), "t"), tmp_path)
+        staging.checkpoint(pa.record_batch({"k": [1, 2]}))
+        restart = threading.Timer(0.3, server.start)
+
+        def crash_at_commit(connection, statement, *values):
+            if statement == "COMMIT":
+                monkeypatch.undo()
+                if moment == "after":
+                    execute(connection, statement)
+                server.crash()
+                restart.start()
+            return execute(connection, statement, *values)
+
+        monkeypatch.setattr(psycopg.Connection, "execute", crash_at_commit)
+        staging.commit()
+        restart.join()
+        with closing(psycopg.connect(server.url())) as connection:
+            assert connection.execute("SELECT k FROM t ORDER BY k").fetchall() == [(1,), (2,)]
+
+
+@on(POSTGRES)
+def test_a_user_needs_no_privilege_to_create_tables(target, staging, tmp_path):
+    staging(key="k").write(k=[1])
+    user = f"writer_{uuid.uuid4().hex}"
+    target.execute(
+        f"CREATE USER {user} PASSWORD '{PASSWORD}'; "
+        f"GRANT SELECT, INSERT, UPDATE, DELETE ON t, _laminar_commits TO {user}"
+    )
+    sink = flow.database(target.url.replace("laminar:", f"{user}:"), "t", key="k")
+    run(
+        flow.read(flow.batches(lambda start: [pa.record_batch({"k": [2]})][start:])).write(sink),
+        tmp_path / "other",
+    )
+    assert target.rows() == [(1,), (2,)]
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "postgresql://ada:hunter2@127.0.0.1:1/shop",
+        "postgres://127.0.0.1:1/shop?user=ada&password=hunter2&sslpassword=hunter2",
+        "postgresql+psycopg://ada:hunter2%40@127.0.0.1:1",
+        "postgresql://ada:x@hunter2@127.0.0.1:1/shop",
+        "postgresql://ada:1/hunter2@127.0.0.1:1/shop",
+        "postgresql://ada:hunter2%zz@127.0.0.1:1/shop",
+        "postgresql://127.0.0.1:1/shop?password=x&hunter2",
+        "postgresql:/ada:hunter2@127.0.0.1:1/shop",
+        "mysql://ada:hunter2@127.0.0.1:1/shop",
+        "host=127.0.0.1 port=1 password=hunter2",
+    ],
+)
+def test_no_error_shows_a_password(url, monkeypatch):
+    monkeypatch.setattr(retries, "FIRST_PATIENCE_S", 0.0)
+
+    def plan():
+        sink = flow.database(url, "t")
+        assert "hunter2" not in f"{sink} {sink!r}"
+        sink.planned(resuming=False)
+
+    with pytest.raises(LaminarError) as caught:
+        plan()
+    assert "hunter2" not in "".join(traceback.format_exception(caught.value))
+
+
+@on(POSTGRES)
+def test_the_password_reaches_no_store_or_event(target, tmp_path, capfd):
+    rows = flow.read(flow.batches(lambda start: [pa.record_batch({"k": [1, None]})][start:]))
+    with pytest.raises(LaminarError, match="k=None") as caught:
+        run(rows.write(target.sink(key="k")), tmp_path)
+    events = run(rows.write(target.sink(key="k", rejected=tmp_path / "aside")), tmp_path)
+    assert "set 1 rows aside" in events
+    stored = b"".join(file.read_bytes() for file in tmp_path.rglob("*") if file.is_file())
+    assert PASSWORD not in f"{events}{caught.value}{capfd.readouterr()}{stored}"
+
+
+def test_a_sqlite_file_has_a_path_or_a_url(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for url in ["a/b?#%.db", "sqlite:///c.db", f"sqlite:///{tmp_path}/d.db", "~/e.db"]:
+        flow.database(url, "t").planned(resuming=False)
+    assert sorted(file.name for file in tmp_path.rglob("*.db")) == [
+        "b?#%.db",
+        "c.db",
+        "d.db",
+        "e.db",
+    ]
+    with pytest.raises(ConfigError, match="path of a SQLite file"):
+        flow.database(":memory:", "t")
