@@ -9,9 +9,9 @@ from multiprocessing.util import Finalize
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests import no_metadata
+from tests import no_metadata, postgres_server
 from tests.histories.launcher import Launcher
-from tests.histories.plan import history_of, uses_bucket
+from tests.histories.plan import history_of, is_staged, uses_bucket
 from tests.histories.programs import BATCH_KINDS
 from tests.seed_runner import Simulator, run_simulator, seed_parser
 
@@ -53,6 +53,11 @@ def minio():
     return server
 
 
+@cache
+def postgres():
+    return resources().enter_context(postgres_server.Postgres("fsync=off"))
+
+
 def show(arguments, line):
     is_operation = line.startswith(" " * 6)
     is_fault = "<-" in line
@@ -63,19 +68,24 @@ def show(arguments, line):
 def run(arguments, seed):
     from tests.histories.execution import run_history  # its readers do not survive a fork
 
-    if arguments.local and uses_bucket(seed):
-        return ["skipped"]
     history = history_of(seed, basic_api=arguments.basic_api)
-    if arguments.only not in (None, "streams" if history.is_stream else "batch"):
+    uses_postgres = history.target.format == "postgres"
+    if arguments.local and (uses_bucket(seed) or uses_postgres):
+        return ["skipped"]
+    kinds = [None, "streams" if history.is_stream else "batch", is_staged(seed) and "staged"]
+    if arguments.only not in kinds:
         return ["skipped"]
     server = minio() if uses_bucket(seed) else None
-    return run_history(history, launcher(), server, partial(show, arguments))
+    database = postgres() if uses_postgres else None
+    return run_history(history, launcher(), server, partial(show, arguments), database)
 
 
 def main():
     parser = seed_parser(__doc__)
-    parser.add_argument("--local", action="store_true", help="skip the seeds that need MinIO")
-    parser.add_argument("--only", choices=["batch", "streams"], help="skip the other seeds")
+    parser.add_argument("--local", action="store_true", help="skip the seeds that need a server")
+    parser.add_argument(
+        "--only", choices=["batch", "streams", "staged"], help="skip the other seeds"
+    )
     parser.add_argument("--operations", action="store_true", help="replay with every operation")
     parser.add_argument(
         "--basic-api", action="store_true", help="use only arguments that earlier releases have"
@@ -83,6 +93,8 @@ def main():
     arguments = parser.parse_args()
     if not arguments.local and shutil.which("minio") is None:
         parser.error("minio is not on the path (conda-forge: minio-server); or pass --local")
+    if not arguments.local and postgres_server.programs() is None:
+        parser.error(f"{postgres_server.MISSING}; or pass --local")
     os.environ.update(no_metadata.ENVIRONMENT)
     command = "python -m tests.histories" + (" --basic-api" if arguments.basic_api else "")
     run_seed = partial(run, arguments)

@@ -2,12 +2,13 @@ from contextlib import closing
 
 import pytest
 
+from tests.flow.staging.conftest import postgres
 from tests.fork_server import client
 from tests.histories.execution import run_history
 from tests.histories.launcher import Launcher
 from tests.interop.test_minio import minio
 
-__all__ = ["minio"]
+__all__ = ["minio", "postgres"]
 
 
 @pytest.fixture(scope="session")
@@ -24,6 +25,8 @@ def check(launcher, request):
 
     def check_history(history):
         server = request.getfixturevalue("minio") if history.target.in_bucket else None
-        return run_history(history, launcher, server)
+        is_postgres = history.target.format == "postgres"
+        database = request.getfixturevalue("postgres") if is_postgres else None
+        return run_history(history, launcher, server, postgres=database)
 
     return check_history

@@ -9,27 +9,29 @@ import fcntl
 import json
 import os
 import socket
+import sqlite3
 import sys
+from contextlib import suppress
 from functools import partial, wraps
 
-from tests.histories.programs import CALL_EVENT
+from tests.histories.programs import CALL_EVENT, TABLE_EVENT
 
 PATH_COUNTS = {"os.rename": 2, "os.link": 2} | dict.fromkeys(
     ["open", "os.remove", "os.mkdir", "os.rmdir", "os.listdir", "os.scandir"], 1
 )
 """The audit events of file operations, and how many of their first arguments are paths."""
 
-TABLE_EVENT = "histories.table"
-
 
 def wrap_table_commits():
     """Call this before Laminar imports the wrapped names."""
     from deltalake import DeltaTable, transaction
+    from deltalake.table import TableMerger
     from pyiceberg.catalog.sql import SqlCatalog
 
     for owner, name in [
         (DeltaTable, "create_write_transaction"),
         (DeltaTable, "delete"),
+        (TableMerger, "execute"),
         (transaction, "create_table_with_add_actions"),
         (SqlCatalog, "commit_table"),
     ]:
@@ -52,6 +54,31 @@ def install(gate_address, root):
     ask = partial(_ask, gate_address)
     sys.addaudithook(partial(_on_event, ask, f"{root}/"))
     fcntl.flock = partial(_flock, ask, fcntl.flock)
+    with suppress(ImportError):  # earlier releases have no database sink
+        _wrap_databases(ask)
+
+
+def _wrap_databases(ask):
+    """A run may pause in a transaction, after it has written its rows."""
+    from laminar.flow.staging.databases.sqlite import SqliteTable
+    from laminar.flow.staging.databases.table import SqlTable
+
+    record, begin = SqlTable._record, SqliteTable._begin
+
+    def audited_record(table, connection, writer, commit_id):
+        (_audited(record) if commit_id else record)(table, connection, writer, commit_id)
+
+    def begin_at_the_gate(table, connection, commit=None):
+        connection.execute("PRAGMA busy_timeout = 1000")
+        while True:
+            try:
+                return begin(table, connection, commit)
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorname != "SQLITE_BUSY":
+                    raise
+            ask("wait for lock")
+
+    SqlTable._record, SqliteTable._begin = audited_record, begin_at_the_gate
 
 
 def _on_event(ask, root, event, arguments):

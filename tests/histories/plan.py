@@ -32,6 +32,11 @@ def uses_bucket(seed):
     return seed % 3 == 2
 
 
+def is_staged(seed):
+    """Whether the history is of a stream whose sink has one committer."""
+    return seed % 5 == 4
+
+
 def history_of(seed, *, basic_api=False):
     """With ``basic_api``, the history also runs on earlier releases.
 
@@ -39,6 +44,13 @@ def history_of(seed, *, basic_api=False):
     into a table.
     """
     random = Random(seed)
+    if is_staged(seed) and not basic_api:
+        formats = ["delta", "delta", "sqlite", "sqlite", "postgres", "postgres", "function"]
+        format_ = "delta" if uses_bucket(seed) else random.choice(formats)
+        has_key = format_ == "delta" or (format_ != "function" and random.random() < 0.7)
+        return staged_history(
+            Target(format_, uses_bucket(seed), random.random() < 0.5, has_key=has_key), random
+        )
     target = Target(
         random.choice(["parquet", "parquet", "parquet", "delta", "iceberg"]),
         in_bucket=uses_bucket(seed),
@@ -46,6 +58,10 @@ def history_of(seed, *, basic_api=False):
     )
     planner = random.choice([BatchPlanner, BatchPlanner, StreamPlanner])(random, target, basic_api)
     return History(planner.target, list(planner.steps()))
+
+
+def staged_history(target, random):
+    return History(target, list(StagedPlanner(random, target, basic_api=False).steps()))
 
 
 class Planner:
@@ -327,3 +343,22 @@ class StreamPlanner(Planner):
         if self.chance(0.3):
             yield self.start(self.fault(), allow_duplicates=True)
         yield self.start(allow_duplicates=True)
+
+
+class StagedPlanner(StreamPlanner):
+    def steps(self):
+        yield Change("add_file")
+        if self.chance(0.8):
+            yield self.start()
+        weights = {self.restored_store: 3, self.lost_store: 2, self.lost_output: 2}
+        # A function has no output that the job could compare with its store.
+        yield from self.episodes({} if self.target.format == "function" else weights)
+        yield from self.vary()
+        yield self.start()
+
+    def phases(self):
+        return {"any": 3, "saved": 3}
+
+    def fault(self, action=None):
+        fault = super().fault(action)
+        return replace(fault, index=fault.index % 8) if fault.phase == "table" else fault

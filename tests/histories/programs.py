@@ -18,6 +18,8 @@ from tests.histories.steps import DAYS
 CALL_EVENT = "histories.call"
 """The audit event with which a user's function lets the test pause or fail it."""
 
+TABLE_EVENT = "histories.table"
+
 BATCH_FUNCTION = """
 def function(events):
     sys.audit({event!r})
@@ -33,12 +35,31 @@ def function(rows):
     return rows.set_column(2, "version", pc.add(rows["version"], {version}))
 """
 
+SINK_FUNCTION = """
+import contextlib, sqlite3
+
+def function(rows, batch_id):
+    sys.audit({event!r}, "commit table")
+    values = list(zip(*rows.select(["id", "amount", "version"]).to_pydict().values()))
+    with contextlib.closing(sqlite3.connect({path!r}, timeout=60)) as database, database:
+        database.execute("CREATE TABLE IF NOT EXISTS events (id, amount, version, batch)")
+        database.execute("BEGIN IMMEDIATE")
+        query = "SELECT id, amount, version FROM events WHERE batch = ? ORDER BY rowid"
+        stored = database.execute(query, [batch_id]).fetchall()
+        if batch_id > (database.execute("SELECT max(batch) FROM events").fetchone()[0] or 0):
+            database.executemany(f"INSERT INTO events VALUES (?, ?, ?, {{batch_id}})", values)
+        elif stored != values:
+            database.execute("INSERT INTO events VALUES (-1, 0, 0, 0)")  # no run computes this row
+    sys.audit({event!r}, "acknowledge commit")
+"""
+
 
 class Places(NamedTuple):
     input: str
     output: str
     store: str
     iceberg_table: str = "lake.shop.events"
+    database: str = ""
 
 
 def _define(source, **names):
@@ -142,10 +163,17 @@ def _batch_options(job, target, places):
 
 def _stream(job, target, places):
     partition_by = ["day"] if target.is_partitioned else []
+    keyed = {"key": "id", "deleted": "gone"} if target.has_key else {}
     if target.format == "iceberg":
         sink = flow.iceberg(places.iceberg_table)
+    elif target.format == "function":
+        os.makedirs(places.output, exist_ok=True)
+        source = SINK_FUNCTION.format(event=TABLE_EVENT, path=places.database)
+        sink = flow.for_each_batch(_define(source))
+    elif target.format in ("sqlite", "postgres"):
+        sink = flow.database(places.database, "events", **keyed)
     else:
-        sink = getattr(flow, target.format)(places.output, partition_by=partition_by)
+        sink = getattr(flow, target.format)(places.output, partition_by=partition_by, **keyed)
     source = STREAM_FUNCTION.format(event=CALL_EVENT, fraction=job.fraction, version=job.version)
     options = {"allow_duplicates": True} if job.allow_duplicates else {}
     flow.run(

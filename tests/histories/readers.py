@@ -1,5 +1,8 @@
-"""The independent readers: globs in DuckDB and polars, deltalake and pyiceberg."""
+"""The independent readers: globs in DuckDB and polars, deltalake, pyiceberg and SQL."""
 
+import os
+import sqlite3
+from contextlib import closing
 from functools import cache
 from typing import NamedTuple
 
@@ -49,6 +52,28 @@ def read_delta(uri, storage_options):
 
 def read_iceberg(catalog, name):
     return [_attempt("pyiceberg", _iceberg_rows, catalog, name)]
+
+
+def read_database(url):
+    return [_attempt("SQL", _database_rows, url)]
+
+
+def connect(url):
+    if "://" not in url:
+        return closing(sqlite3.connect(url))
+    import psycopg
+
+    return closing(psycopg.connect(url, autocommit=True))
+
+
+def _database_rows(url):
+    if "://" not in url and not os.path.exists(url):
+        return []
+    tables = "SELECT tablename FROM pg_tables" if "://" in url else "SELECT name FROM sqlite_master"
+    with connect(url) as connection:
+        if ("events",) not in connection.execute(tables).fetchall():
+            return []
+        return connection.execute(f"SELECT {COLUMNS} FROM events").fetchall()
 
 
 def _attempt(reader, read, *arguments):

@@ -29,12 +29,15 @@ class _Value:
 
 @dataclass(frozen=True, repr=False)
 class Target(_Value):
-    format: Literal["parquet", "delta", "iceberg"] = "parquet"
+    format: Literal["parquet", "delta", "iceberg", "sqlite", "postgres", "function"] = "parquet"
+    """The last three are only for streams. The function writes to SQLite."""
     in_bucket: bool = False
     is_partitioned: bool = False
     """Whether the rows are partitioned by day."""
     has_sibling: bool = False
     """Whether the parent folder has another output, and is read as a whole too."""
+    has_key: bool = False
+    """Whether a stream keeps the last change of each id."""
 
     @property
     def is_table(self):

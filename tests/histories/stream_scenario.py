@@ -81,8 +81,7 @@ class StreamScenario(Scenario):
         self.model.store_is_replaced(())
 
     def back_up_output(self):
-        """The state of an Iceberg table is in its catalog."""
-        if self.world.target.format == "iceberg":
+        if not self.world.has_output_files:
             return False
         self.storage.copy(OUTPUT, "output-backup")
         self._published_in_backup = self.model.published

@@ -2,10 +2,12 @@
 
 from dataclasses import replace
 from itertools import count
+from random import Random
 
 import pytest
 
-from tests.histories.plan import history_of, uses_bucket
+from tests.flow.staging.targets import needs_postgres
+from tests.histories.plan import history_of, is_staged, staged_history, uses_bucket
 from tests.histories.steps import (
     BatchJob,
     Change,
@@ -18,7 +20,7 @@ from tests.histories.steps import (
 )
 from tests.inputs.test_object_storage import pytestmark as needs_minio
 
-LOCAL_SEEDS = [seed for seed in range(18) if not uses_bucket(seed)]
+LOCAL_SEEDS = [seed for seed in range(18) if not (uses_bucket(seed) or is_staged(seed))]
 BUCKET_SEEDS = [seed for seed in range(24) if uses_bucket(seed)]
 
 MAP = BatchJob("map", "overwrite", resume=True)
@@ -35,6 +37,23 @@ LOAD_NEW_FILE = Change("add_file"), Start(StreamJob())
 )
 def test_generated_history(check, seed):
     check(history_of(seed))
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(
+    "target",
+    [
+        pytest.param(Target("delta", is_partitioned=True, has_key=True), marks=pytest.mark.slow),
+        pytest.param(Target("sqlite", has_key=True), marks=pytest.mark.slow),
+        pytest.param(Target("function"), marks=pytest.mark.slow),
+        pytest.param(Target("postgres", has_key=True), marks=needs_postgres),
+        pytest.param(Target("postgres"), marks=needs_postgres),
+    ],
+    ids=repr,
+)
+def test_generated_history_of_a_staged_sink(check, target, seed):
+    check(staged_history(target, Random(f"{target} {seed}")))
 
 
 @pytest.mark.nightly

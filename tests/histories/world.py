@@ -36,7 +36,7 @@ def _table_of(rows):
 
 
 class World(ExitStack):
-    def __init__(self, target, launcher, minio):
+    def __init__(self, target, launcher, minio, postgres=None):
         super().__init__()
         self.target, self.launcher, self.minio = target, launcher, minio
         temporary = TemporaryDirectory(prefix="history-", ignore_cleanup_errors=True)
@@ -50,11 +50,19 @@ class World(ExitStack):
             self._catalog = self.enter_context(self._open_catalog())
             self._catalog.create_namespace("shop")
             self._create_iceberg_table()
+        self._database = str(self.root / OUTPUT / "events.db")
+        if target.format == "postgres":
+            self._database = postgres.new_database()
         if target.has_sibling:
             self.write_rows(f"{LAKE}/load=0/other.parquet", [SIBLING_ROW])
 
     def places(self, source=INPUT, output=OUTPUT, store=STORE):
-        return Places(*map(self.storage.uri, (source, output, store)))
+        return Places(*map(self.storage.uri, (source, output, store)), database=self._database)
+
+    @property
+    def has_output_files(self):
+        """Whether the files of the output are all of its state."""
+        return self.target.format not in ("iceberg", "postgres")
 
     def environment(self):
         """The variables of a run. It inherits no cloud settings."""
@@ -77,9 +85,14 @@ class World(ExitStack):
         if self.target.format == "iceberg":
             self._catalog.drop_table(ICEBERG_TABLE)
             self._create_iceberg_table()
+        elif self.target.format == "postgres":
+            with readers.connect(self._database) as connection:
+                connection.execute("DROP TABLE IF EXISTS events")
 
     def read(self):
         """What each reader sees."""
+        if self.target.format in ("sqlite", "postgres", "function"):
+            return readers.read_database(self._database)
         if self.target.format == "iceberg":
             return readers.read_iceberg(self._catalog, ICEBERG_TABLE)
         if self.target.format == "delta":
