@@ -35,9 +35,9 @@ from laminar.model import BarrierFlags, CheckpointId
 from laminar.state.snapshot import Json
 from laminar.wire.messages import Barrier
 
-CHECKPOINT_BYTES: Final = 64 << 20
+CHECKPOINT_BYTES: Final = 32 << 20
 """For all workers together. It bounds the memory of a target that holds a whole commit."""
-WAITING_SHARES_MAX: Final = 4
+WAITING_SHARES_MAX: Final = 8
 WAITING_CHECKPOINTS_MAX: Final = 1000
 POLL_INTERVAL_S: Final = 0.05
 
@@ -71,7 +71,7 @@ class ToStagedSink:
         if batch.schema not in self._accepted:
             if self._sink.changes is not None:
                 self._sink.changes.check(batch.schema, self._sink)
-            self._sink.accept(batch.schema)
+            self._sink.accept(batch.schema, self._accepted)
             self._accepted = [batch.schema, *self._accepted[:15]]
         self._rows.write(batch)
         self._counts["written"] += batch.num_rows

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, cast
@@ -11,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import ConfigError, OutputError
-from laminar.flow.operators.grouping import Flags, group
+from laminar.flow.operators.grouping import Flags, Ints, group
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import storage
 from laminar.io.schema import check_columns
@@ -82,12 +83,15 @@ class ChangeColumns:
         groups = group(rows, self.key)
         if len(groups.first) == len(rows):
             return rows
-        order = ranks = np.arange(len(rows))
-        if self.version is not None:
-            order = pc.sort_indices(rows[self.version]).to_numpy().astype(np.int64)  # stable
-        best = np.zeros(len(groups.first), np.int64)
-        np.maximum.at(best, groups.ids[order], ranks)
+        order, best = self.order(rows), np.zeros(len(groups.first), np.int64)
+        np.maximum.at(best, groups.ids[order], np.arange(len(rows)))
         return gather_rows(rows, np.sort(order[best]))
+
+    def order(self, rows: pa.RecordBatch) -> Ints:
+        """The positions of the rows by version, and then by arrival."""
+        if self.version is None:
+            return np.arange(len(rows))
+        return pc.sort_indices(rows[self.version]).to_numpy().astype(np.int64)  # it is stable
 
     def deletions(self, rows: pa.RecordBatch) -> Flags:
         """Which rows delete their key. A null does not."""
@@ -100,6 +104,14 @@ class ChangeColumns:
 def is_version(kind: pa.DataType) -> bool:
     """Whether every target orders such values as Arrow does. Text has collations."""
     return is_number(kind) or pa.types.is_date(kind) or pa.types.is_timestamp(kind)
+
+
+def check_years(values: Any) -> None:
+    """Raise ``ValueError`` for a date or timestamp that Arrow or a table's log cannot print."""
+    if pa.types.is_date(values.type) or pa.types.is_timestamp(values.type):
+        for bound in pc.min_max(values).values():
+            if bound.is_valid and not re.match(r"(?!0000)\d{4}-", bound.cast(pa.string()).as_py()):
+                raise ValueError("the year is not between 1 and 9999: check the column's unit")
 
 
 def stored_columns(

@@ -24,7 +24,6 @@ from laminar.flow.staging.backlog import Backlog
 from laminar.flow.staging.sink import Commit, StagedSink, writer_name
 from laminar.model import Epoch
 from laminar.storage.cloud.request_threads import side_by_side
-from laminar.storage.store import Store
 
 CHUNK_BYTES: Final = 32 << 20
 """A sink gets the rows of a commit in batches of about this size."""
@@ -47,10 +46,12 @@ class Committer:
             staged = self.backlog.next_commit(applied.id, self.epoch)
             if staged is None:
                 return False
+            if self.backlog.applied() != applied:  # no successor would find this commit
+                return True
             # After the commit is fixed in the store, where a successor will find it.
             if is_superseded(self.log, self.epoch):
                 raise OutputError(f"a later epoch has taken over the commits to {self.sink}")
-            chunks = partial(_chunks, self.backlog.store, staged.parts)
+            chunks = partial(self._chunks, staged.parts)
             writer = writer_name(self.identity)
             self.sink.apply(Commit(staged.id, applied.recorded, writer, self.epoch, chunks))
         except NotFoundError as error:
@@ -63,15 +64,23 @@ class Committer:
         self.backlog.mark_applied(staged.id)
         return True
 
+    def _chunks(self, parts: Sequence[Part]) -> Iterator[pa.RecordBatch]:
+        held: list[pa.RecordBatch] = []
+        held_bytes = 0
+        with closing(side_by_side(lambda part: part.read(self.backlog.store), parts)) as tables:
+            for part, table in zip(parts, tables, strict=True):
+                self._check_columns(table.schema)
+                if held and (held_bytes >= CHUNK_BYTES or table.schema != held[0].schema):
+                    yield from concatenated(held)
+                    held, held_bytes = [], 0
+                held += table.to_batches()
+                held_bytes += part.size_bytes
+        yield from concatenated(held)
 
-def _chunks(store: Store, parts: Sequence[Part]) -> Iterator[pa.RecordBatch]:
-    held: list[pa.RecordBatch] = []
-    held_bytes = 0
-    with closing(side_by_side(lambda part: part.read(store), parts)) as tables:
-        for part, table in zip(parts, tables, strict=True):
-            if held and (held_bytes >= CHUNK_BYTES or table.schema != held[0].schema):
-                yield from concatenated(held)
-                held, held_bytes = [], 0
-            held += table.to_batches()
-            held_bytes += part.size_bytes
-    yield from concatenated(held)
+    def _check_columns(self, schema: pa.Schema) -> None:
+        for name in self.sink.changes.names if self.sink.changes else ():
+            if name not in schema.names:
+                raise OutputError(
+                    f"rows of an earlier run for {self.sink} lack the column {name!r}: run the job "
+                    "with the sink's earlier arguments until it has applied them"
+                )

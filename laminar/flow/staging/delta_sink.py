@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
+from urllib.parse import quote
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError, OutputError
@@ -19,7 +22,13 @@ from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.table_check import register_in, registrations_in
 from laminar.flow.connectors.table_sink import appending_delta
 from laminar.flow.operators.grouping import where
-from laminar.flow.staging.changes import ChangeColumns, check_typed, is_version, stored_columns
+from laminar.flow.staging.changes import (
+    ChangeColumns,
+    check_typed,
+    check_years,
+    is_version,
+    stored_columns,
+)
 from laminar.flow.staging.rejections import RowError, converting, rejected_folder, write_rows
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.flow.staging.target_check import RecordingTable
@@ -40,11 +49,14 @@ from laminar.io.schema import arranged, check_columns, conform
 from laminar.io.target import Target
 from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.parquet_writer import check_length
+from laminar.io.write.segments import NAME_BYTES_MAX
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
 
 if TYPE_CHECKING:
     from laminar.io.commit.delta.table import DeltaTable
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,11 +77,18 @@ class KeyedDeltaSink(StagedSink):
         check = OUTPUT_CHECK.get()
         table = check.run.open_table(self.writing) if check else load_table(self.writing)
         with table_errors(self.writing):
+            if cast("DeltaTable", table).is_append_only:
+                raise OutputError(f"{self} is append-only: omit key, or unset delta.appendOnly")
             _DeltaRecords(self, table).check(is_remote=is_uri(self.path))
         return replace(self, writing=table.writing)
 
-    def accept(self, schema: pa.Schema) -> None:
+    def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
         """Create a missing table, and check that it can hold such rows."""
+        if earlier and (differing := set(schema.names) ^ set(earlier[0].names)):
+            raise OutputError(
+                f"only some rows for {self} have the column {min(differing)!r}, and one merge "
+                "writes the same columns for all: return the same columns for every batch"
+            )
         table, stream = load_table(self.writing), f"the stream to {self}"
         schema = with_derived(schema, self.writing.derived, stream)
         check_columns(schema, self.writing.partition_by, stream)
@@ -133,6 +152,8 @@ class KeyedDeltaSink(StagedSink):
         if len(converted) <= 1:
             return next(iter(converted), pa.record_batch({}))
         schema = pa.unify_schemas([rows.schema for rows in converted])
+        if any(rows.num_columns < len(schema) for rows in converted):  # workers have disagreed
+            _log.warning("%s: the columns that only some changes have are null in the others", self)
         whole = concat([conform(arranged(rows, schema), schema) for rows in converted])
         converted.clear()
         return self.changes.latest(whole)
@@ -151,12 +172,24 @@ class KeyedDeltaSink(StagedSink):
                 values = exact_cast(source[field.name], field.type)
                 for leaf, array in zip(leaves([field]), leaf_arrays([values]), strict=True):
                     check_length(leaf, array)
-            if values.null_count and not field.nullable:
-                raise RowError(f"column {field.name!r} is null, which the table does not allow")
+                    check_years(array)
+                values.validate(full=True)
+                if field.name in self.writing.partition_by and field.type == pa.string():
+                    values = _partition_values(field.name, values)
+            if values.null_count and (field.name in changes.key or not field.nullable):
+                raise RowError(f"column {field.name!r} needs a value, but would be null")
             arrays[field.name] = values if source is rows else values.take(positions)
         if changes.deleted is not None:
             arrays[changes.deleted] = pa.array(is_deletion)
         return pa.record_batch(arrays)
+
+
+def _partition_values(name: str, values: Any) -> Any:
+    """Delta reads an empty partition value as null, so a merge must match and check it as one."""
+    for text in filter(None, pc.unique(values).to_pylist()):
+        if len(f"{quote(name)}={quote(text, safe='')}") > NAME_BYTES_MAX:
+            raise ValueError(f"its folder's name would have more than {NAME_BYTES_MAX} bytes")
+    return pc.if_else(pc.equal(values, pa.scalar("")), pa.scalar(None, pa.string()), values)
 
 
 class _DeltaRecords(RecordingTable):

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
-from dataclasses import dataclass, field
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 
 import pyarrow as pa
 
 from laminar.errors import ConfigError, InputError, OutputError
 from laminar.flow.connectors.sinks import Sink
+from laminar.flow.operators.grouping import with_column
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.schema import arranged, conform
 from laminar.io.schema_union import common_schema
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -21,7 +25,6 @@ class FunctionSink(StagedSink):
 
     function: Callable[[pa.Table, int], object]
     kind: str = "for_each_batch"
-    _schemas: list[pa.Schema] = field(default_factory=list, init=False, compare=False, repr=False)
 
     def __str__(self) -> str:
         return f"the function {getattr(self.function, '__name__', 'of for_each_batch')}"
@@ -30,23 +33,48 @@ class FunctionSink(StagedSink):
         """There is no output to inspect."""
         return self
 
-    def accept(self, schema: pa.Schema) -> None:
+    def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
         """Refuse columns that cannot be in one table with this worker's earlier ones."""
-        self._schemas[:] = [self._common([*self._schemas, schema])]
+        try:
+            _common([*earlier, schema])
+        except InputError as error:
+            raise OutputError(f"the rows for {self} do not fit into one table: {error}") from None
 
     def apply(self, commit: Commit) -> None:
         """Call the function with all rows."""
         chunks = list(commit.chunks())
-        schema = self._common([chunk.schema for chunk in chunks])
+        # Workers may disagree. A failure would repeat in every run, whatever the user corrects.
+        for name in _conflicting_columns(chunks):
+            _log.warning("%s gets column %r as text, because its types differ", self, name)
+            chunks = [_with_text(chunk, name) for chunk in chunks]
+        schema = _common([chunk.schema for chunk in chunks])
         chunks = [conform(arranged(chunk, schema), schema) for chunk in chunks]
         self.function(pa.Table.from_batches(chunks, schema), commit.id)
 
-    def _common(self, schemas: list[pa.Schema]) -> pa.Schema:
-        named = [(f"batch {number}", schema) for number, schema in enumerate(schemas, 1)]
+
+def _common(schemas: Sequence[pa.Schema]) -> pa.Schema:
+    named = [(f"batch {number}", schema) for number, schema in enumerate(schemas, 1)]
+    return common_schema(named, union_by_name=True)
+
+
+def _conflicting_columns(chunks: Sequence[pa.RecordBatch]) -> Iterator[str]:
+    if all(chunk.schema == chunks[0].schema for chunk in chunks):
+        return
+    for name in dict.fromkeys(name for chunk in chunks for name in chunk.schema.names):
+        columns = [chunk.select([name]) for chunk in chunks if name in chunk.schema.names]
         try:
-            return common_schema(named, union_by_name=True)
-        except InputError as error:
-            raise OutputError(f"the rows for {self} do not fit into one table: {error}") from None
+            schema = _common([column.schema for column in columns])
+            for column in columns:
+                conform(column, schema)
+        except (InputError, pa.ArrowException):
+            yield name
+
+
+def _with_text(rows: pa.RecordBatch, name: str) -> pa.RecordBatch:
+    if name not in rows.schema.names:
+        return rows
+    texts = [None if value is None else str(value) for value in rows[name].to_pylist()]
+    return with_column(rows, name, pa.array(texts, pa.large_string()))
 
 
 def _is_plain_function(function: object) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import numpy as np
@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.parquet_sink import absolute
-from laminar.flow.operators.grouping import Ints, where, with_column
+from laminar.flow.operators.grouping import Ints, where
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.location import display_name, location
 from laminar.io.read.sources import reason as reason_of
@@ -80,7 +80,10 @@ def write_rows(
     positions = sorted(reasons)
     texts = pa.array([reasons[position] for position in positions], pa.string())
     name = f"{commit.id:012}-{number:04}-{commit.writer}.parquet"
-    _save(with_column(gather_rows(rows, np.array(positions)), REASON, texts), sink.rejected, name)
+    column = REASON
+    while column in rows.schema.names:
+        column += "_"
+    _save(gather_rows(rows, np.array(positions)).append_column(column, texts), sink.rejected, name)
     first = _describe(sink, rows, positions[0], reasons[positions[0]])
     _log.warning("set %d rows aside in %s: %s", len(positions), _shown(sink.rejected), first)
 
@@ -93,8 +96,15 @@ def _rejections(
         for position in np.flatnonzero(is_missing & is_complete).tolist():
             yield position, f"column {name!r} is null or NaN, and a key or version needs a value"
         is_complete &= ~is_missing
-    if is_complete.any():
-        yield from _halving(where(rows, is_complete), np.flatnonzero(is_complete), write)
+    if not is_complete.any():
+        return
+    rows, positions = where(rows, is_complete), np.flatnonzero(is_complete)
+    with suppress(RowError):  # the halves show the reasons
+        write(rows)
+        return
+    # An old change must not get into a later half than the delete that supersedes it.
+    order = sink.changes.order(rows) if sink.changes else np.arange(len(rows))
+    yield from _halving(gather_rows(rows, order), positions[order], write)
 
 
 def _halving(

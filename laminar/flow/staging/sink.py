@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, NoReturn
 
@@ -56,8 +56,11 @@ class StagedSink(ABC):
         """See :class:`~laminar.flow.Sink`."""
 
     @abstractmethod
-    def accept(self, schema: pa.Schema) -> None:
-        """Prepare the target for such rows, or raise before they can enter a checkpoint."""
+    def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
+        """Prepare the target for such rows, or raise before they can enter a checkpoint.
+
+        ``earlier`` are the latest other schemas of this worker's rows in this epoch.
+        """
 
     @abstractmethod
     def apply(self, commit: Commit) -> None:

@@ -107,10 +107,12 @@ class Staging:
         transactions = []
         for batches in workers:
             writer = self.backlog.writer(self.epoch, self.id)
+            earlier = []
             for batch in map(plain, batches):
                 if self.sink.changes:
                     self.sink.changes.check(batch.schema, self.sink)
-                self.sink.accept(batch.schema)
+                self.sink.accept(batch.schema, earlier)
+                earlier.append(batch.schema)
                 writer.write(batch)
             transactions.append(json.loads(msgspec.json.encode(Staged(self.id, writer.finish()))))
         return transactions

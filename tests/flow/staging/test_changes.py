@@ -226,3 +226,37 @@ def test_a_table_that_is_replaced_during_a_run_fails_the_job(target, staging):
 def test_wrong_arguments_are_refused(sink, options, message):
     with pytest.raises(ConfigError, match=message):
         sink("table", **options)
+
+
+@on_all
+def test_a_rejected_row_does_not_bring_a_deleted_key_back(target, staging, tmp_path):
+    target.create_strict()
+    staging = staging(key="k", version="v", deleted="gone", rejected=tmp_path / "aside")
+    staging.write(k=[1, 2, 1], v=[7, 40_000, 5], gone=[True, False, False])
+    assert target.rows() == []
+
+
+@on_all
+@pytest.mark.parametrize(
+    "values",
+    [
+        pa.array([1735689600 * 10**9, 0], pa.timestamp("us", "UTC")),
+        pa.array([-(2**31), 0], pa.date32()),
+        pa.array([b"\xff", b""]).view(pa.string()),
+    ],
+    ids=["timestamp", "date", "text"],
+)
+def test_a_value_without_a_text_is_set_aside(target, staging, tmp_path, values):
+    staging(key="k", rejected=tmp_path / "aside").write(k=[1, 2], v=values, _error=["own", "own"])
+    assert [row[0] for row in target.rows()] == [2]
+    aside = pq.read_table(tmp_path / "aside", columns=["k", "_error", "_error_"])
+    assert (aside["k"].to_pylist(), aside["_error"].to_pylist()) == ([1], ["own"])
+
+
+@on_all
+def test_waiting_rows_that_lack_a_new_version_column_are_explained(staging):
+    staging(key="k").checkpoint(pa.record_batch({"k": [1]}))
+    with pytest.raises(
+        OutputError, match="lack the column 'v': run the job with the sink's earlier"
+    ):
+        staging(key="k", version="v").commit()

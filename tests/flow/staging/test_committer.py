@@ -183,7 +183,39 @@ def test_a_function_gets_one_table_for_batches_of_several_schemas(tmp_path):
     staging.commit()
     assert tables[0].to_pydict() == {"n": [1, 300], "name": [None, "a"], "more": [None, True]}
     with pytest.raises(OutputError, match=r"do not fit into one table.*'n'"):
-        staging.checkpoint(pa.record_batch({"n": ["text"]}))
+        staging.checkpoint(numbers(1), pa.record_batch({"n": ["text"]}))
+
+
+@pytest.mark.parametrize("other", ["text", 0.5])
+def test_types_on_which_workers_disagree_do_not_block_a_function(tmp_path, caplog, other):
+    staging = Staging(flow.for_each_batch(calls := Calls()), tmp_path)
+    staging.backlog.add(staging.prepare([numbers(2**60 + 1)], [pa.record_batch({"n": [other]})]))
+    staging.commit()
+    assert calls == [(2, [str(2**60 + 1), str(other)])]
+    assert "gets column 'n' as text" in caplog.text
+
+
+def test_a_commit_is_repeated_unchanged_if_a_predecessor_has_ended_during_its_choice(
+    tmp_path, monkeypatch
+):
+    calls = Calls()
+    staging = Staging(flow.for_each_batch(calls), tmp_path)
+    staging.checkpoint(numbers(1))
+
+    def let_the_predecessor_finish(*arguments):
+        monkeypatch.undo()
+        staging.commit()
+        staging.checkpoint(numbers(2))
+        monkeypatch.setattr(staging.backlog, "mark_applied", lambda _: 1 / 0)
+        return staging.backlog.next_commit(*arguments)
+
+    monkeypatch.setattr(staging.backlog, "next_commit", let_the_predecessor_finish)
+    with pytest.raises(ZeroDivisionError):
+        staging.commit()
+    monkeypatch.undo()
+    staging.checkpoint(numbers(3))
+    staging.commit()
+    assert calls == [(2, [1]), (3, [2]), (3, [2]), (4, [3])]
 
 
 async def coroutine(rows, batch_id):

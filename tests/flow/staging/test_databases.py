@@ -125,7 +125,7 @@ def test_keys_can_exchange_unique_values_within_a_commit(target, staging):
     [
         ("k INT, v INT", "no primary key or unique index"),
         ("k INT, v INT, PRIMARY KEY (k, v)", "no primary key or unique index"),
-        ("k INT PRIMARY KEY, v TEXT", "would compare the versions in 'v' as text"),
+        ("k INT PRIMARY KEY, v TEXT", "the versions in 'v', or compare them as text"),
     ],
 )
 def test_a_table_that_cannot_keep_the_last_change_is_refused(target, staging, columns, message):
@@ -242,6 +242,7 @@ def test_a_user_needs_no_privilege_to_create_tables(target, staging, tmp_path):
         "postgresql://ada:hunter2%zz@127.0.0.1:1/shop",
         "postgresql://127.0.0.1:1/shop?password=x&hunter2",
         "postgresql:/ada:hunter2@127.0.0.1:1/shop",
+        "postgresql://ada@127.0.0.1:1/shop&password=hunter2",
         "mysql://ada:hunter2@127.0.0.1:1/shop",
         "host=127.0.0.1 port=1 password=hunter2",
     ],
@@ -283,3 +284,81 @@ def test_a_sqlite_file_has_a_path_or_a_url(tmp_path, monkeypatch):
     ]
     with pytest.raises(ConfigError, match="path of a SQLite file"):
         flow.database(":memory:", "t")
+
+
+@on(POSTGRES)
+def test_a_delete_does_not_cascade_to_a_row_that_has_moved_on(target, staging):
+    target.execute("CREATE TABLE t (k INT PRIMARY KEY, parent INT REFERENCES t ON DELETE CASCADE)")
+    staging = staging(key="k", deleted="gone")
+    staging.write(k=[1, 2, 3, 4], parent=[None, 1, None, 2], gone=[False] * 4)
+    staging.write(k=[2, 1], parent=[3, None], gone=[False, True])
+    assert target.rows() == [(2, 3), (3, None), (4, 2)]
+
+
+@on_databases
+def test_a_key_can_take_the_unique_value_of_a_deleted_one(target, staging):
+    target.execute("CREATE TABLE t (k INT PRIMARY KEY, v TEXT UNIQUE)")
+    staging = staging(key="k", deleted="gone")
+    staging.write(k=[1], v=["a"], gone=[False])
+    staging.write(k=[1, 2], v=[None, "a"], gone=[True, False])
+    assert target.rows() == [(2, "a")]
+
+
+@pytest.mark.parametrize(
+    ("target", "statements", "value", "message"),
+    [
+        ("sqlite", "TABLE t (k INT PRIMARY KEY, v INT, s STRING)", 1, "as other numbers"),
+        (
+            "sqlite",
+            "TABLE t (k INT PRIMARY KEY, v DECIMAL, s TEXT)",
+            Decimal(10**17),
+            "other numbers",
+        ),
+        (
+            "sqlite",
+            "TABLE t AS SELECT 1 k, '2025-01-02T08:00:00' v, '' s",
+            NOON,
+            "rewrite the column",
+        ),
+        *(
+            pytest.param(
+                "postgres",
+                f"{table} t (k INT PRIMARY KEY, v {declared}, s TEXT)",
+                value,
+                message,
+                marks=needs_postgres,
+            )
+            for table, declared, value, message in [
+                ("UNLOGGED TABLE", "int", 1, "SET LOGGED"),
+                ("TABLE", "date", NOON, "would round"),
+                ("TABLE", "timestamp(3)", NOON, "would round"),
+                ("TABLE", "numeric(9, 1)", Decimal("0.25"), "would round"),
+                ("TABLE", "float8", 1, "would round"),
+                ("TABLE", "int GENERATED ALWAYS AS (k) STORED", 1, "generated column"),
+            ]
+        ),
+    ],
+    indirect=["target"],
+)
+def test_a_table_that_would_change_values_is_refused_before_a_checkpoint(
+    target, staging, statements, value, message
+):
+    target.execute(f"CREATE {statements}")
+    with pytest.raises(OutputError, match=message):
+        staging(key="k", version="v").prepare(
+            [pa.record_batch({"k": [1], "v": [value], "s": ["007"]})]
+        )
+
+
+@on("sqlite")
+def test_the_error_of_a_function_in_an_index_names_its_row(target, staging):
+    target.execute("CREATE TABLE t (k INT PRIMARY KEY, v TEXT)")
+    target.execute("CREATE INDEX names ON t (json_extract(v, '$.name'))")
+    with pytest.raises(OutputError, match="row with k=2: malformed JSON"):
+        staging(key="k").write(k=[1, 2], v=["{}", "{"])
+
+
+@on("sqlite")
+def test_progress_ignores_the_case_of_a_name_as_sqlite_does(target, staging):
+    staging().write(k=[1])
+    assert target.sink("T").table.recorded("laminar.0123456789abcdef") == 2

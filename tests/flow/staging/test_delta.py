@@ -127,3 +127,27 @@ def test_nested_and_narrow_values_get_the_types_of_the_table(target, staging, co
 def test_options_of_the_other_mode_are_refused(target, options):
     with pytest.raises(ConfigError, match="only with"):
         flow.delta(target.path, **options)
+
+
+@pytest.mark.parametrize("value", ["", "東" * 30])
+def test_a_key_that_cannot_be_a_partition_is_rejected(staging, value):
+    with pytest.raises(OutputError, match="rejects the row with p="):
+        staging(key="p", partition_by="p").write(p=["a", value], v=[1, 2])
+
+
+def test_an_empty_partition_value_is_null(target, staging):
+    staging(key="k", partition_by="p").write(k=[1], p=[""])
+    assert target.rows() == [(1, None)]
+
+
+def test_a_column_that_only_some_changes_have_is_refused(staging):
+    batches = [pa.record_batch({"k": [1], "a": [1]}), pa.record_batch({"k": [2]})]
+    with pytest.raises(OutputError, match=r"only some rows .* have the column 'a'"):
+        staging(key="k").prepare(batches)
+
+
+def test_an_append_only_table_is_refused(target, staging):
+    options = {"delta.appendOnly": "true"}
+    deltalake.write_deltalake(target.path, pa.table({"k": [1]}), configuration=options)
+    with pytest.raises(OutputError, match="is append-only"):
+        staging(key="k")

@@ -17,6 +17,7 @@ import pytest
 from laminar import flow
 from laminar.errors import ConfigError, JobError, LaminarError, OutputError
 from laminar.flow.runtime.staged_output import CHECKPOINT_BYTES, WAITING_SHARES_MAX
+from laminar.flow.staging.backlog import COMMIT_BYTES_MAX
 from tests.flow.staging.targets import on, on_all, run
 
 slow = pytest.mark.slow
@@ -110,12 +111,27 @@ def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
     assert dict(target.rows()) == {key: key for key in range(12)}
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_the_splits_of_a_stream_with_event_time_are_merged(seed):
+def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
+    rows, sink = flow.read(flow.batches(iter)), flow.delta("table", key=["k", "day"])
+    with pytest.warns(UserWarning, match="the step by event spreads the changes"):
+        rows.key_by("event").deduplicate().write(sink)
+    rows.key_by("k").deduplicate().write(sink)
+    rows.key_by("event").deduplicate().write(flow.delta("table", key="k", version="v"))
+    rows.event_time("time").key_by("event").deduplicate().write(sink)
+
+
+@pytest.mark.parametrize("is_deduplicated", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_the_splits_of_a_stream_with_event_time_are_merged(seed, is_deduplicated):
     rng, start = np.random.default_rng(seed), datetime(2025, 1, 1, tzinfo=UTC)
     rows = [{"k": int(rng.integers(4)), "time": start + timedelta(seconds=n)} for n in range(60)]
     splits = rng.integers(3, size=len(rows))
     stream = flow.read(flow.batches(iter)).event_time("time")
+    if is_deduplicated:  # by another value under the name of the sink's key
+        events = stream.map(lambda it: {"k": it["time"], "time": it["time"], "entity": it["k"]})
+        stream = (
+            events.key_by("k").deduplicate().map(lambda it: {"k": it["entity"], "time": it["time"]})
+        )
     tester = flow.JobTester(stream.write(flow.database("t.db", "t", key="k")), workers=2, splits=3)
     for split in rng.permutation(3).tolist():
         own = [row for row, its in zip(rows, splits, strict=True) if its == split]
@@ -153,7 +169,7 @@ def test_a_slow_commit_delays_no_checkpoint_until_the_backlog_is_full(tmp_path):
     run(job, tmp_path, checkpoint_every_s=3600)
     sizes = [int(line.split()[1]) for line in (tmp_path / "calls").read_text().splitlines()]
     assert sum(sizes) == count * batch_bytes
-    assert max(sizes) <= 2 * CHECKPOINT_BYTES
+    assert max(sizes) <= COMMIT_BYTES_MAX
 
 
 @slow

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -44,9 +44,9 @@ _TYPES: Final = {"bytes": "bytea", "json": "jsonb", "duration": "interval"}
 """The other kinds have the name of their type, or depend on the width."""
 _TRANSIENT: Final = ("08", "57P", "53300", "55P03", "40001", "40P01", "25006")
 """SQLSTATEs: connections, shutdowns, locks and deadlocks, and a former primary after a failover."""
-_OF_A_ROW: Final = ("21", "22", "23", "44", "54000", "P0001")
+_OF_A_ROW: Final = ("21", "22", "23", "44", "54000", "P0")
 """SQLSTATEs: keys that only the server takes as equal, values, constraints, and triggers."""
-_VERSION_TYPE: Final = re.compile(r"(small|big)int$|integer$|numeric|real|double|date$|timestamp")
+_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 6}
 
 
 class PostgresTable(SqlTable):
@@ -118,7 +118,8 @@ class PostgresTable(SqlTable):
 
     def _types(self, connection: Connection, table: str) -> Types:
         query = (
-            "SELECT attname, format_type(coalesce(nullif(typbasetype, 0), atttypid), NULL) "
+            "SELECT attname, CASE typbasetype WHEN 0 THEN format_type(atttypid, atttypmod) "
+            "ELSE format_type(typbasetype, typtypmod) END "
             "FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid "
             "WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
         )
@@ -135,20 +136,16 @@ class PostgresTable(SqlTable):
             return "timestamptz"
         return _TYPES.get(kind, kind)
 
-    def _check_keyed(
-        self, connection: Connection, changes: ChangeColumns, schema: pa.Schema
-    ) -> None:
-        key = listed(changes.key)
-        try:
-            connection.execute(
-                f"EXPLAIN INSERT INTO {self._table} ({key}) OVERRIDING SYSTEM VALUE "
-                f"SELECT {key} FROM {self._table} ON CONFLICT ({key}) DO NOTHING"
+    def _check_table(self, connection: Connection, schema: pa.Schema, types: Types) -> None:
+        query = "SELECT 1 FROM pg_class WHERE oid = to_regclass($1) AND relpersistence = 'u'"
+        if connection.execute(query, [self._table]).fetchall():
+            raise OutputError(
+                f"{self} would lose its rows in a crash: run ALTER TABLE {self._table} SET LOGGED"
             )
-        except psycopg.errors.InvalidColumnReference as error:
-            raise self._no_unique_key(changes) from error
-        types = self._types(connection, self._table)
-        if changes.version is not None and not _VERSION_TYPE.match(types[changes.version]):
-            raise self._unordered_version(changes)
+        if self.changes and (name := self.changes.version) is not None:
+            kind = schema.field(name).type
+            if not (pa.types.is_null(kind) or _keeps_order(kind, types[name])):
+                raise self._unordered_version(self.changes)
 
     def _writers(
         self, connection: Connection, columns: Sequence[str], types: Types
@@ -191,6 +188,22 @@ class PostgresTable(SqlTable):
         return f"{place}{error.diag.message_primary}"
 
 
+def _keeps_order(kind: Any, declared: str) -> bool:
+    """Whether different versions stay different in a column of the type ``declared``."""
+    digits = re.search(r"(\d+)\)", declared)
+    if pa.types.is_temporal(kind):
+        if declared.startswith("timestamp"):
+            return not digits or int(digits[1]) >= _DIGITS[getattr(kind, "unit", "s")]
+        return declared == "date" and pa.types.is_date(kind)
+    if declared.startswith("numeric"):
+        return not digits or (
+            not pa.types.is_floating(kind) and int(digits[1]) >= getattr(kind, "scale", 0)
+        )
+    if declared in ("real", "double precision"):
+        return pa.types.is_floating(kind) and (declared != "real" or kind.bit_width < 64)
+    return declared in ("smallint", "integer", "bigint")  # they reject a fraction
+
+
 def _parsed(url: str) -> dict[str, Any]:
     """The settings of ``url``. No error shows a part of it."""
     # With an unescaped @ or /, a part of the password would be taken for the host, and be shown.
@@ -199,12 +212,13 @@ def _parsed(url: str) -> dict[str, Any]:
             "the PostgreSQL URL is ambiguous: in its user, password and options, write @ as %40, "
             "/ as %2F and ? as %3F"
         )
-    try:
-        return conninfo_to_dict(url)
-    except psycopg.Error:
-        pass  # its message quotes the URL, so it must not become the context of the error below
+    with suppress(psycopg.Error):  # its message quotes the URL
+        settings = conninfo_to_dict(url)
+        if not any("password=" in str(settings[name]) for name in settings.keys() - {"password"}):
+            return settings
     raise ConfigError(
-        "the PostgreSQL URL is invalid: check the names of its options, and write % as %25"
+        "the PostgreSQL URL is invalid: start its options with ?, check their names, separate them "
+        "with &, and write % as %25"
     )
 
 

@@ -40,7 +40,7 @@ class DatabaseSink(StagedSink):
         self.table.check(is_remote=self.table.is_remote)
         return self
 
-    def accept(self, schema: pa.Schema) -> None:
+    def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
         """Create a missing table, and check that it has these columns."""
         self.table.accept(schema)
 

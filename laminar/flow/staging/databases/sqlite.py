@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from datetime import date
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +21,8 @@ from laminar.flow.staging.databases.table import Connection, SqlTable, T, Types,
 from laminar.flow.staging.databases.values import kind_of, portable
 from laminar.flow.staging.rejections import converting
 from laminar.flow.staging.sink import Commit
+from laminar.io.conversion.exact import SAFE_DIGITS
+from laminar.io.nested import is_text
 from laminar.storage.cloud.retries import PATIENCE_S
 
 BOUND_ROWS_MAX: Final = 8192
@@ -32,6 +36,9 @@ _TYPES: Final = {
     "bytes": "BLOB",
 }
 """All other kinds are text."""
+_TIMES: Final = ("date", "timestamp")
+_NUMERIC: Final = re.compile(r"(?!$|ANY$|.*(CHAR|CLOB|TEXT|BLOB|DATE|TIME|JSON|UUID))")
+"""The declared types that turn text into numbers, except those meant for other text."""
 
 
 class SqliteTable(SqlTable):
@@ -44,6 +51,7 @@ class SqliteTable(SqlTable):
         if len(names) > 1:
             raise ConfigError(f"a SQLite file has no schemas: pass only the table {names[-1]!r}")
         super().__init__(names, changes)
+        self._name = self._name.encode().lower().decode()  # SQLite ignores the case of ASCII
         self.path = path
 
     def __str__(self) -> str:
@@ -79,29 +87,43 @@ class SqliteTable(SqlTable):
     def _type_for(self, field: pa.Field[Any]) -> str:
         return _TYPES.get(kind_of(field), "TEXT")
 
-    def _check_keyed(
-        self, connection: Connection, changes: ChangeColumns, schema: pa.Schema
-    ) -> None:
-        try:
-            connection.execute(f"EXPLAIN {self._insert(changes.key)}", [None] * len(changes.key))
-        except sqlite3.OperationalError as error:
-            if "ON CONFLICT" in str(error):
-                raise self._no_unique_key(changes) from error
-            raise
-        if changes.version is not None:
-            declared = self._types(connection, self._table)[changes.version].upper()
-            is_text = any(word in declared for word in ("CHAR", "CLOB", "TEXT"))
-            kind = kind_of(schema.field(changes.version))
-            if kind == "decimal" or (is_text and kind in ("integer", "float")):
-                raise self._unordered_version(changes)
+    def _check_table(self, connection: Connection, schema: pa.Schema, types: Types) -> None:
+        for field in schema:
+            kind, declared = kind_of(field), types[field.name].upper()
+            is_long_decimal = kind == "decimal" and field.type.precision > SAFE_DIGITS
+            if (is_text(field.type) or is_long_decimal) and _NUMERIC.match(declared):
+                raise OutputError(
+                    f"column {field.name!r} of {self} is {declared}, so SQLite would store some "
+                    "values as other numbers: cast the column to a number, or declare it as TEXT"
+                )
+            if self.changes and field.name == self.changes.version:
+                is_number = kind in ("integer", "float")
+                if kind == "decimal" or (is_number and re.search("CHAR|CLOB|TEXT", declared)):
+                    raise self._unordered_version(self.changes)
+            if self.changes and field.name in self.changes.required and kind in _TIMES:
+                self._check_format(connection, field)
+
+    def _check_format(self, connection: Connection, field: pa.Field[Any]) -> None:
+        """Times are compared as text. Any rows of another program are probably the first."""
+        (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
+        query = f"SELECT {listed([field.name])} FROM {self._table} LIMIT 1"
+        for (stored,) in connection.execute(query).fetchall():
+            if stored is not None and re.sub(r"\d", "0", str(stored)) != re.sub(
+                r"\d", "0", example
+            ):
+                raise OutputError(
+                    f"column {field.name!r} of {self} has {stored!r}, which SQLite cannot compare "
+                    f"with the stream's values: rewrite the column in the form {example!r}"
+                )
 
     def _writers(
         self, connection: Connection, columns: Sequence[str], types: Types
     ) -> tuple[Write, Write]:
         condition = self._is_deleted(self.changes, lambda _: "?") if self.changes else ""
         delete = f"DELETE FROM {self._table} AS stored WHERE {condition}"
-        execute = partial(_execute, connection)
-        return partial(execute, self._insert(columns)), partial(execute, delete)
+        insert, execute = self._insert(columns), partial(_execute, connection)
+        connection.executemany(insert, [])  # an invalid statement must not count against a row
+        return partial(execute, insert), partial(execute, delete)
 
     def _insert(self, columns: Sequence[str]) -> str:
         values = ", ".join("?" * len(columns))
@@ -112,7 +134,9 @@ class SqliteTable(SqlTable):
         )
 
     def _rejection(self, error: Exception) -> str | None:
-        is_rejection = isinstance(error, sqlite3.IntegrityError | sqlite3.DataError)
+        # The statement is valid, so a plain error is that of a function, as in an index.
+        is_plain = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
+        is_rejection = is_plain or isinstance(error, sqlite3.IntegrityError | sqlite3.DataError)
         return str(error) if is_rejection else None
 
 

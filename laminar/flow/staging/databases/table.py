@@ -63,10 +63,8 @@ class SqlTable(RecordingTable):
         """The type of a new column. Raises ``OutputError`` if there is none."""
 
     @abstractmethod
-    def _check_keyed(
-        self, connection: Connection, changes: ChangeColumns, schema: pa.Schema
-    ) -> None:
-        """Raise ``OutputError`` unless the key is unique, and versions compare as in Arrow."""
+    def _check_table(self, connection: Connection, schema: pa.Schema, types: Types) -> None:
+        """Raise ``OutputError`` if the table would lose, confuse or misorder these columns."""
 
     @abstractmethod
     def _writers(
@@ -99,9 +97,17 @@ class SqlTable(RecordingTable):
         def accept(connection: Connection) -> None:
             if not self._types(connection, self._table):
                 self._create(connection, stored_columns(schema, self.changes))
-            self._columns(schema, self._types(connection, self._table))
-            if self.changes is not None:
-                self._check_keyed(connection, self.changes, schema)
+            types = self._types(connection, self._table)
+            columns = self._columns(schema, types)
+            self._check_table(connection, pa.schema(map(schema.field, columns)), types)
+            connection.execute("BEGIN")  # it is never committed
+            try:
+                insert, _ = self._writers(connection, columns, types)
+                insert(pa.RecordBatch.from_pylist([], schema).select(list(columns)))
+            except Exception as error:
+                if self.changes and "ON CONFLICT" in str(error):
+                    raise self._no_unique_key(self.changes) from error
+                raise
 
         self._run(accept)
 
@@ -186,14 +192,15 @@ class SqlTable(RecordingTable):
         delete: Write,
         rows: pa.RecordBatch,
     ) -> None:
+        rows = self.changes.latest(rows) if self.changes else rows
         with self._all_or_nothing(connection):
-            if self.changes is not None:
-                rows = self.changes.latest(rows)
-                if (is_deletion := self.changes.deletions(rows)).any():
-                    delete(where(rows.select(self.changes.required), is_deletion))
-                    rows = where(rows, ~is_deletion)
-            if len(rows):
+            if self.changes is None or not (is_deletion := self.changes.deletions(rows)).any():
                 insert(rows.select(list(columns)))
+                return
+            # A delete may cascade to a row that has moved on. If an upsert conflicts with a row
+            # that is yet to be deleted, the halves of the chunk put them in order.
+            insert(where(rows.select(list(columns)), ~is_deletion))
+            delete(where(rows.select(self.changes.required), is_deletion))
 
     @contextmanager
     def _all_or_nothing(self, connection: Connection) -> Iterator[None]:
@@ -202,7 +209,8 @@ class SqlTable(RecordingTable):
             yield
         except Exception as error:
             reason = str(error) if isinstance(error, RowError) else self._rejection(error)
-            if reason is None:
+            # A trigger of SQLite can end the whole transaction.
+            if reason is None or not getattr(connection, "in_transaction", True):
                 raise
             connection.execute("ROLLBACK TO SAVEPOINT chunk")
             connection.execute("RELEASE SAVEPOINT chunk")
@@ -266,8 +274,8 @@ class SqlTable(RecordingTable):
 
     def _unordered_version(self, changes: ChangeColumns) -> OutputError:
         return OutputError(
-            f"{self} would compare the versions in {changes.version!r} as text: use an integer, "
-            "a date or a timestamp, in the stream and in the table"
+            f"{self} would round the versions in {changes.version!r}, or compare them as text: "
+            "use the same integer, date or timestamp type in the stream and in the table"
         )
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.errors import OutputError
+from laminar.flow.staging.changes import check_years
 from laminar.io.nested import is_bytes, is_list, is_text, storage
 
 _TYPES: Final = pa.types
@@ -51,6 +52,7 @@ def portable(values: Any, kind: str) -> Any:
     values = getattr(values, "storage", values)
     if kind == "json":
         return each_as_text(values, _as_json)
+    check_years(values)
     if kind == "timestamp":
         values = values.cast(pa.timestamp("us", values.type.tz and "UTC"))
     elif kind in _EXACT:

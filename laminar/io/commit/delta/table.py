@@ -54,6 +54,7 @@ class DeltaTable:
         self.writing = writing
         self.removal: Removal | None = None
         self.may_have_committed = False
+        self.is_append_only = False
         self._run = f"laminar.run.{secrets.token_hex(8)}"
         self._table: Any = None
         self._options: dict[str, Any] = {}
@@ -226,8 +227,8 @@ class DeltaTable:
                 f"{self.folder} has {rule}, which Laminar cannot enforce: write to a folder, and "
                 "insert from there with an engine that can"
             )
-        is_append_only = metadata.configuration.get("delta.appendOnly", "").lower() == "true"
-        if self.writing.replaces and is_append_only:
+        self.is_append_only = metadata.configuration.get("delta.appendOnly", "").lower() == "true"
+        if self.writing.replaces and self.is_append_only:
             flag = "--replace-rows" if self.writing.replace_rows else "--replace-partitions"
             raise OutputError(f"{self.folder} is append-only: omit {flag}")
 
