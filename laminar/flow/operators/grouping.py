@@ -86,6 +86,21 @@ def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
     return groups or _groups(codes, size)
 
 
+def last_rows(batch: pa.RecordBatch, by: Sequence[str]) -> Ints:
+    """The last row of each group. Integer keys need no :func:`group`, and are found in order."""
+    values, count = column(batch, by[0]), batch.num_rows
+    codes, size = _codes(values) if count and len(by) == 1 and is_integral(values) else (None, 0)
+    if codes is None or size > _SORTABLE // (2 * count):
+        codes = group(batch, by).ids
+    bits = count.bit_length()
+    packed = codes << bits
+    packed |= np.arange(count)
+    packed.sort()
+    is_last = np.roll(run_starts(packed >> bits), -1)
+    rows: Ints = packed[is_last] & (1 << bits) - 1
+    return rows
+
+
 def _groups(codes: Ints, size: int) -> Groups:
     """The groups of integers below ``size``, by the cheapest method for their distribution."""
     count = len(codes)

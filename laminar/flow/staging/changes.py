@@ -12,11 +12,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.errors import ConfigError, OutputError
-from laminar.flow.operators.grouping import Flags, Ints, group
+from laminar.flow.operators.grouping import Flags, Ints, last_rows
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import storage
 from laminar.io.schema import check_columns
-from laminar.partition.gather import gather_rows
+from laminar.partition.gather import gather, gather_rows
 from laminar.partition.partitioner import key_names
 
 
@@ -78,20 +78,23 @@ class ChangeColumns:
                 if is_missing.any():
                     yield name, is_missing
 
-    def latest(self, rows: pa.RecordBatch) -> pa.RecordBatch:
-        """The change of each key with the greatest version, and among equals the last one."""
-        groups = group(rows, self.key)
-        if len(groups.first) == len(rows):
-            return rows
-        order, best = self.order(rows), np.zeros(len(groups.first), np.int64)
-        np.maximum.at(best, groups.ids[order], np.arange(len(rows)))
-        return gather_rows(rows, np.sort(order[best]))
+    def latest(self, rows: pa.RecordBatch, *, by_key: bool = False) -> pa.RecordBatch:
+        """The change of each key with the greatest version, and among equals the last one.
 
-    def order(self, rows: pa.RecordBatch) -> Ints:
-        """The positions of the rows by version, and then by arrival."""
-        if self.version is None:
-            return np.arange(len(rows))
-        return pc.sort_indices(rows[self.version]).to_numpy().astype(np.int64)  # it is stable
+        ``by_key`` orders them by the first key column, in which an index changes fastest.
+        """
+        order = self.order(rows)
+        keys = rows.select(list(self.key))
+        last = last_rows(keys if order is None else gather_rows(keys, order), self.key)
+        last = last if order is None else order[last]
+        if by_key and _is_sortable(keys.schema.types[0]):
+            order = _sorting(gather(keys.column(0), last))
+            return gather_rows(rows, last if order is None else last[order])
+        return rows if len(last) == len(rows) else gather_rows(rows, np.sort(last))
+
+    def order(self, rows: pa.RecordBatch) -> Ints | None:
+        """The positions of the rows by version, and then by arrival; None if they are in order."""
+        return None if self.version is None else _sorting(rows[self.version])
 
     def deletions(self, rows: pa.RecordBatch) -> Flags:
         """Which rows delete their key. A null does not."""
@@ -101,9 +104,21 @@ class ChangeColumns:
         return np.asarray(flags.fill_null(False), np.bool_)
 
 
+def _sorting(values: Any) -> Ints | None:
+    """A stable order, unless the values are in it."""
+    if not pc.less(values[1:], values[:-1]).true_count:
+        return None
+    return pc.sort_indices(values).to_numpy().astype(np.int64)
+
+
+def _is_sortable(kind: pa.DataType) -> bool:
+    return is_version(kind) or kind in (pa.string(), pa.large_string())
+
+
 def is_version(kind: pa.DataType) -> bool:
     """Whether every target orders such values as Arrow does. Text has collations."""
-    return is_number(kind) or pa.types.is_date(kind) or pa.types.is_timestamp(kind)
+    is_time = pa.types.is_date(kind) or pa.types.is_timestamp(kind)
+    return is_time or (is_number(kind) and kind != pa.float16())
 
 
 def check_years(values: Any) -> None:

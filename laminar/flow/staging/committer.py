@@ -20,13 +20,13 @@ from laminar.checkpoint.log import JobLog
 from laminar.errors import NotFoundError, OutputError
 from laminar.flow.connectors.stored_parts import Part
 from laminar.flow.operators.grouping import concatenated
-from laminar.flow.staging.backlog import Backlog
+from laminar.flow.staging.backlog import COMMIT_BYTES_MAX, Backlog
 from laminar.flow.staging.sink import Commit, StagedSink, writer_name
 from laminar.model import Epoch
 from laminar.storage.cloud.request_threads import side_by_side
 
-CHUNK_BYTES: Final = 32 << 20
-"""A sink gets the rows of a commit in batches of about this size."""
+CHUNK_BYTES: Final = COMMIT_BYTES_MAX
+"""A sink gets a larger commit in several batches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,11 +71,11 @@ class Committer:
             for part, table in zip(parts, tables, strict=True):
                 self._check_columns(table.schema)
                 if held and (held_bytes >= CHUNK_BYTES or table.schema != held[0].schema):
-                    yield from concatenated(held)
-                    held, held_bytes = [], 0
+                    yield from _drained(held)
+                    held_bytes = 0
                 held += table.to_batches()
                 held_bytes += part.size_bytes
-        yield from concatenated(held)
+        yield from _drained(held)
 
     def _check_columns(self, schema: pa.Schema) -> None:
         for name in self.sink.changes.names if self.sink.changes else ():
@@ -84,3 +84,10 @@ class Committer:
                     f"rows of an earlier run for {self.sink} lack the column {name!r}: run the job "
                     "with the sink's earlier arguments until it has applied them"
                 )
+
+
+def _drained(held: list[pa.RecordBatch]) -> list[pa.RecordBatch]:
+    """The rows in one batch. The list is emptied, so that they are not in memory twice."""
+    chunks = concatenated(held)
+    held.clear()
+    return chunks

@@ -165,7 +165,8 @@ class KeyedDeltaSink(StagedSink):
             rows = derive(rows, derived, with_derived(rows.schema, derived, str(self)))
         is_deletion = changes.deletions(rows)
         kept, arrays = where(rows, ~is_deletion), {}
-        positions = pa.array(np.cumsum(~is_deletion) - 1, mask=is_deletion)
+        if kept is not rows:
+            positions = pa.array(np.cumsum(~is_deletion) - 1, mask=is_deletion)
         for field in columns:
             source = rows if field.name in changes.required else kept
             with converting(field.name):

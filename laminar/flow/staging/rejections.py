@@ -103,8 +103,9 @@ def _rejections(
         write(rows)
         return
     # An old change must not get into a later half than the delete that supersedes it.
-    order = sink.changes.order(rows) if sink.changes else np.arange(len(rows))
-    yield from _halving(gather_rows(rows, order), positions[order], write)
+    if sink.changes and (order := sink.changes.order(rows)) is not None:
+        rows, positions = gather_rows(rows, order), positions[order]
+    yield from _halving(rows, positions, write)
 
 
 def _halving(

@@ -55,3 +55,16 @@ def test_groups_are_those_of_a_dict_for_any_range_and_number_of_values(seed):
     keys = zip(*columns.values(), strict=True)
     assert first[ids].tolist() == [firsts.setdefault(key, row) for row, key in enumerate(keys)]
     assert len(first) == len(firsts)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_last_rows_are_those_that_a_dictionary_keeps(seed):
+    rng = np.random.default_rng(seed)
+    choices = [[0, 1, 5], [0, 2**57, 2**61], [-(2**63), 2**63 - 1], [1, None], ["a", "b", None]]
+    count = [0, 1, 32, 33][seed % 4]
+    columns = [choices[seed % 5], *([[1, 2]] if seed % 3 == 0 else [])]
+    keys = [tuple(values[rng.integers(len(values))] for values in columns) for _ in range(count)]
+    arrays = [pa.array([key[n] for key in keys], pa.array(it).type) for n, it in enumerate(columns)]
+    batch = pa.record_batch(arrays, ["a", "b"][: len(arrays)])
+    expected = {key: row for row, key in enumerate(keys)}
+    assert sorted(grouping.last_rows(batch, batch.schema.names)) == sorted(expected.values())

@@ -192,7 +192,8 @@ class SqlTable(RecordingTable):
         delete: Write,
         rows: pa.RecordBatch,
     ) -> None:
-        rows = self.changes.latest(rows) if self.changes else rows
+        if self.changes is not None:
+            rows = self.changes.latest(rows, by_key=True)
         with self._all_or_nothing(connection):
             if self.changes is None or not (is_deletion := self.changes.deletions(rows)).any():
                 insert(rows.select(list(columns)))
