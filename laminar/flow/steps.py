@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -135,8 +135,6 @@ class Deduplicate:
 class Upsert:
     """Passes the changes of each key on to a keyed sink, in order and on one worker."""
 
-    has_version: bool
-
 
 @dataclass(frozen=True, slots=True)
 class Ttl:
@@ -222,7 +220,7 @@ def emits_updates(step: Step) -> bool:
     return any(map(emits_updates, step.inputs))
 
 
-def _origin(step: Step) -> tuple[Step, bool]:
+def origin_of(step: Step) -> tuple[Step, bool]:
     """The step whose rows this one passes on, and whether a function changes them."""
     is_mapped = False
     while isinstance(step.operation, Map | Filter | KeyBy):
@@ -230,30 +228,7 @@ def _origin(step: Step) -> tuple[Step, bool]:
     return step, is_mapped
 
 
-def orders_changes(step: Step, key: Sequence[str]) -> bool:
-    """Whether the rows are results of state by ``key``, whose order no timestamp may change."""
-    fold = _origin(step)[0].operation
-    if not isinstance(fold, Fold) or isinstance(fold.reduction, Deduplicate):
-        return False
-    return set(fold.by) <= set(key)
-
-
-def reordering_key(step: Step, key: Sequence[str], time: str | None) -> tuple[str, ...]:
-    """The key of a step after which the rows of one ``key`` have no order; empty if they have."""
-    origin, is_mapped = _origin(step)
-    operation = origin.operation
-    if isinstance(operation, Union):
-        keys = (reordering_key(upstream, key, time) for upstream in origin.inputs)
-        return () if is_mapped else next(filter(None, keys), ())
-    if not isinstance(operation, Fold | Join) or set(operation.by) <= set(key):
-        return ()
-    if is_mapped and isinstance(getattr(operation, "reduction", None), Aggregates):
-        return ()  # the function has probably renamed the key of the totals
-    keeps_time = operation.asof if isinstance(operation, Join) else not emits_updates(origin)
-    return () if time is not None and keeps_time else operation.by
-
-
 def result_key(step: Step) -> tuple[str, ...]:
     """The key of the windows or totals that this step passes on, which arrive in no fixed order."""
-    fold = _origin(step)[0].operation
+    fold = origin_of(step)[0].operation
     return fold.by if isinstance(fold, Fold) and fold.window is not None else ()

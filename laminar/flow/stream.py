@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from laminar.errors import ConfigError
 from laminar.flow import steps
+from laminar.flow.change_order import is_in_order, order_warnings
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
@@ -115,13 +116,11 @@ class Stream:
         _check_sink(sink)
         rows, name = self, _checked_name(name)
         if isinstance(sink, StagedSink) and (changes := sink.changes):
-            if changes.version is None and (
-                by := steps.reordering_key(self.step, changes.key, self.time)
-            ):
-                _warn_of_order(by)
-            time = None if steps.orders_changes(self.step, changes.key) else self.time
+            for warning in order_warnings(self.step, changes, self.time):
+                warnings.warn(warning, stacklevel=2)
+            time = None if is_in_order(self.step, changes.key) else self.time
             keyed = replace(self, time=time).key_by(*changes.key)
-            rows = keyed._fold(steps.Upsert(changes.version is not None), name and f"to {name}")
+            rows = keyed._fold(steps.Upsert(), name and f"to {name}")
         return Job(Step(steps.Write(sink, name), (rows.step,)))
 
     def _timed(self, time: steps.EventTime) -> Stream:
@@ -471,14 +470,6 @@ def _warn_of_updates(method: str) -> None:
         f"{method}() follows a running aggregate or top, which emits a row for every update of a "
         "key, so keys are counted more than once: add window(), session() or at_end() to the "
         "first one",
-        stacklevel=3,
-    )
-
-
-def _warn_of_order(by: Sequence[str]) -> None:
-    warnings.warn(
-        f"the step by {', '.join(by)} spreads the changes of a sink's key over all workers, so "
-        "any of them may end up as the last: pass version= to the sink, or use event_time()",
         stacklevel=3,
     )
 

@@ -114,8 +114,8 @@ def _places(branch: Branch, table: Table | None) -> list[str]:
 
 
 def _takes_changes_by_arrival(stage: Stage, source: SourceStage) -> bool:
-    """Whether only the order in which the source is read decides the last change of a key."""
-    if stage.reduction != Upsert(has_version=False) or stage.order is not None:
+    """Whether the order of reading counts. With a version, it still does for deletes and ties."""
+    if not isinstance(stage.reduction, Upsert) or stage.order is not None:
         return False
     return any(link.name == branch.name for link in stage.inputs for branch in source.outputs)
 

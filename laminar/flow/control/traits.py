@@ -49,7 +49,7 @@ def target_of(connector: object) -> str | None:
     if isinstance(connector, KeyedDeltaSink):
         return _text(known_name(connector.path))
     if isinstance(connector, DatabaseSink):
-        return str(connector)
+        return str(connector).removeprefix("the table ")
     if type(connector).__module__.startswith("laminar.flow.kafka."):  # an optional extra
         return getattr(connector, "topic", None)
     return None

@@ -108,7 +108,7 @@ def _sorting(values: Any) -> Ints | None:
     """A stable order, unless the values are in it."""
     if not pc.less(values[1:], values[:-1]).true_count:
         return None
-    return pc.sort_indices(values).to_numpy().astype(np.int64)
+    return np.asarray(pc.sort_indices(values), np.int64)
 
 
 def _is_sortable(kind: pa.DataType) -> bool:

@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.parquet_sink import absolute
-from laminar.flow.operators.grouping import Ints, where
+from laminar.flow.operators.grouping import Flags, Ints, group, where
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.location import display_name, location
 from laminar.io.read.sources import reason as reason_of
@@ -37,6 +37,10 @@ _log = logging.getLogger(__name__)
 
 class RowError(Exception):
     """The target rejects a value in some row. The message is the reason."""
+
+
+class ConflictError(RowError):
+    """A row conflicts with the rows of other keys, which other changes may resolve."""
 
 
 @contextmanager
@@ -105,23 +109,47 @@ def _rejections(
     # An old change must not get into a later half than the delete that supersedes it.
     if sink.changes and (order := sink.changes.order(rows)) is not None:
         rows, positions = gather_rows(rows, order), positions[order]
-    yield from _halving(rows, positions, write)
+    while len(rows):
+        conflicts: dict[int, str] = {}
+        is_written = np.ones(len(rows), np.bool_)
+        for index, error in _halving(rows, 0, write):
+            is_written[index] = False
+            if isinstance(error, ConflictError):
+                conflicts[index] = str(error)
+            else:
+                yield int(positions[index]), str(error)
+        if len(conflicts) == len(rows):
+            yield from ((int(positions[index]), reason) for index, reason in conflicts.items())
+            return
+        # Different keys come from different workers, so their changes have lost their order.
+        waiting = _not_replaced(sink, rows, np.array([*conflicts], np.int64), is_written)
+        rows, positions = gather_rows(rows, waiting), positions[waiting]
+
+
+def _not_replaced(sink: StagedSink, rows: pa.RecordBatch, indices: Ints, is_written: Flags) -> Ints:
+    """Those of the ``indices`` whose key has no later row that is written."""
+    if sink.changes is None:
+        return indices
+    keys = group(rows, sink.changes.key).ids
+    last_written = np.full(len(rows), -1)
+    np.maximum.at(last_written, keys[is_written], np.flatnonzero(is_written))
+    return indices[indices > last_written[keys[indices]]]
 
 
 def _halving(
-    rows: pa.RecordBatch, positions: Ints, write: Callable[[pa.RecordBatch], None]
-) -> Iterator[tuple[int, str]]:
+    rows: pa.RecordBatch, start: int, write: Callable[[pa.RecordBatch], None]
+) -> Iterator[tuple[int, RowError]]:
+    """Write the rows in order, and yield those that fail alone. They count from ``start``."""
     try:
         write(rows)
         return
     except RowError as error:
-        reason = str(error)
-    if len(rows) == 1:
-        yield int(positions[0]), reason
-        return
+        if len(rows) == 1:
+            yield start, error
+            return
     half = len(rows) // 2
-    yield from _halving(rows[:half], positions[:half], write)
-    yield from _halving(rows[half:], positions[half:], write)
+    yield from _halving(rows[:half], start, write)
+    yield from _halving(rows[half:], start + half, write)
 
 
 def _describe(sink: StagedSink, rows: pa.RecordBatch, position: int, reason: str) -> str:

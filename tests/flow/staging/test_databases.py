@@ -1,5 +1,6 @@
 """What is particular to SQLite and PostgreSQL."""
 
+import random
 import threading
 import traceback
 import uuid
@@ -362,3 +363,31 @@ def test_the_error_of_a_function_in_an_index_names_its_row(target, staging):
 def test_progress_ignores_the_case_of_a_name_as_sqlite_does(target, staging):
     staging().write(k=[1])
     assert target.sink("T").table.recorded("laminar.0123456789abcdef") == 2
+
+
+@on_databases
+@pytest.mark.parametrize("seed", range(4))
+def test_changes_that_were_valid_in_their_order_are_valid_from_several_workers(
+    target, staging, seed
+):
+    rng, emails, workers = random.Random(seed), {}, [[], [], []]
+    target.execute("CREATE TABLE t (k INT PRIMARY KEY, email INT UNIQUE)")
+    staging = staging(key="k", deleted="gone")
+    for _ in range(3):
+        for key in rng.choices(range(9), k=25):
+            free = set(range(12)) - set(emails.values())
+            emails[key] = rng.choice([None, *sorted(free)])
+            workers[key % 3].append({"k": key, "email": emails[key], "gone": emails[key] is None})
+        schema = pa.schema({"k": pa.int64(), "email": pa.int64(), "gone": pa.bool_()})
+        shares = ([pa.RecordBatch.from_pylist(rows, schema)] for rows in workers)
+        staging.backlog.add(staging.prepare(*shares))
+        staging.commit()
+        assert dict(target.rows()) == {k: v for k, v in emails.items() if v is not None}
+        workers = [[], [], []]
+
+
+@on_databases
+def test_a_lasting_conflict_is_rejected(target, staging):
+    target.execute("CREATE TABLE t (k INT PRIMARY KEY, v TEXT UNIQUE)")
+    with pytest.raises(OutputError, match=r"(?i)row with k=3: .*unique"):
+        staging(key="k").write(k=[1, 2, 3], v=["a", "b", "a"])

@@ -106,9 +106,10 @@ def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
         else:
             add_file(tmp_path, *(f"{key},{number}" for key in keys))
     read = flow.files if source == "files" else flow.folder
-    job = flow.read(read(tmp_path / "in")).write(target.sink(key="k"))
+    rows = flow.read(read(tmp_path / "in")).map(lambda it: it.append_column("same", it["k"]))
+    job = rows.write(target.sink(key="k", version="same" if source == "folder" else None))
     assert "warning" not in run(job, tmp_path, workers=3, available_now=True)
-    assert dict(target.rows()) == {key: key for key in range(12)}
+    assert {row[:2] for row in target.rows()} == {(key, key) for key in range(12)}
 
 
 def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
@@ -118,6 +119,22 @@ def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
     rows.key_by("k").deduplicate().write(sink)
     rows.key_by("event").deduplicate().write(flow.delta("table", key="k", version="v"))
     rows.event_time("time").key_by("event").deduplicate().write(sink)
+
+
+def test_rows_that_may_be_out_of_time_order_get_a_warning():
+    rows = flow.read(flow.batches(iter)).event_time("time", lateness=60)
+    with pytest.warns(UserWarning, match="pass version='time'"):
+        rows.write(flow.delta("table", key="k"))
+    rows.write(flow.delta("table", key="k", version="time"))
+
+
+def test_a_ranking_whose_rank_is_not_in_the_key_gets_a_warning():
+    shops = flow.read(flow.batches(iter)).key_by("shop")
+    with pytest.warns(UserWarning, match="give it rank="):
+        shops.top(2, "price").write(flow.delta("table", key=["shop", "item"]))
+    shops.top(2, "price", rank="rank").write(flow.delta("table", key=["shop", "rank"]))
+    shops.at_end().top(2, "price").write(flow.delta("table", key=["shop", "item"]))
+    shops.top(1, "price").write(flow.delta("table", key="shop"))
 
 
 @pytest.mark.parametrize("is_deduplicated", [False, True])

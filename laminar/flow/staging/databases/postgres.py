@@ -22,7 +22,7 @@ from laminar.errors import ConfigError, OutputError
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.databases.table import Connection, SqlTable, T, Types, Write, listed
 from laminar.flow.staging.databases.values import each_as_text, kind_of, nested_text, portable
-from laminar.flow.staging.rejections import converting
+from laminar.flow.staging.rejections import ConflictError, RowError, converting
 from laminar.flow.staging.sink import Commit
 from laminar.storage.cloud.failures import Failure
 from laminar.storage.cloud.retries import mark_reached, with_retries
@@ -46,6 +46,8 @@ _TRANSIENT: Final = ("08", "57P", "53300", "55P03", "40001", "40P01", "25006")
 """SQLSTATEs: connections, shutdowns, locks and deadlocks, and a former primary after a failover."""
 _OF_A_ROW: Final = ("21", "22", "23", "44", "54000", "P0")
 """SQLSTATEs: keys that only the server takes as equal, values, constraints, and triggers."""
+_CONFLICTS: Final = ("23001", "23503", "23505", "23P01")
+"""SQLSTATEs: foreign keys, and unique and exclusion constraints."""
 _DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 6}
 
 
@@ -180,12 +182,13 @@ class PostgresTable(SqlTable):
         write = through_stage(columns, insert)
         return write, through_stage(changes.required, delete) if changes.deleted else write
 
-    def _rejection(self, error: Exception) -> str | None:
+    def _rejection(self, error: Exception) -> RowError | None:
         if not (isinstance(error, psycopg.Error) and (error.sqlstate or "").startswith(_OF_A_ROW)):
             return None
         column = re.search(r"line \d+, column (.+?): ", error.diag.context or "")
         place = f"column {column[1]!r}: " if column else ""
-        return f"{place}{error.diag.message_primary}"
+        kind = ConflictError if error.sqlstate in _CONFLICTS else RowError
+        return kind(f"{place}{error.diag.message_primary}")
 
 
 def _keeps_order(kind: Any, declared: str) -> bool:

@@ -19,7 +19,7 @@ from laminar.errors import ConfigError, OutputError
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.databases.table import Connection, SqlTable, T, Types, Write, listed
 from laminar.flow.staging.databases.values import kind_of, portable
-from laminar.flow.staging.rejections import converting
+from laminar.flow.staging.rejections import ConflictError, RowError, converting
 from laminar.flow.staging.sink import Commit
 from laminar.io.conversion.exact import SAFE_DIGITS
 from laminar.io.nested import is_text
@@ -107,10 +107,9 @@ class SqliteTable(SqlTable):
         """Times are compared as text. Any rows of another program are probably the first."""
         (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
         query = f"SELECT {listed([field.name])} FROM {self._table} LIMIT 1"
+        form_of = partial(re.sub, r"\d", "0")
         for (stored,) in connection.execute(query).fetchall():
-            if stored is not None and re.sub(r"\d", "0", str(stored)) != re.sub(
-                r"\d", "0", example
-            ):
+            if stored is not None and form_of(str(stored)) != form_of(example):
                 raise OutputError(
                     f"column {field.name!r} of {self} has {stored!r}, which SQLite cannot compare "
                     f"with the stream's values: rewrite the column in the form {example!r}"
@@ -133,11 +132,13 @@ class SqliteTable(SqlTable):
             f"{self._on_conflict(columns)}"
         )
 
-    def _rejection(self, error: Exception) -> str | None:
+    def _rejection(self, error: Exception) -> RowError | None:
+        code = getattr(error, "sqlite_errorcode", None)
+        if code == sqlite3.SQLITE_CONSTRAINT_UNIQUE:
+            return ConflictError(str(error))
         # The statement is valid, so a plain error is that of a function, as in an index.
-        is_plain = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
-        is_rejection = is_plain or isinstance(error, sqlite3.IntegrityError | sqlite3.DataError)
-        return str(error) if is_rejection else None
+        is_of_row = isinstance(error, sqlite3.IntegrityError | sqlite3.DataError)
+        return RowError(str(error)) if is_of_row or code == sqlite3.SQLITE_ERROR else None
 
 
 def _execute(connection: Connection, statement: str, rows: pa.RecordBatch) -> None:

@@ -73,8 +73,8 @@ class SqlTable(RecordingTable):
         """Functions that write rows with ``columns``, and delete keys. No key occurs twice."""
 
     @abstractmethod
-    def _rejection(self, error: Exception) -> str | None:
-        """The reason, if the values of a row have caused ``error``."""
+    def _rejection(self, error: Exception) -> RowError | None:
+        """The rejection, if the values of a row have caused ``error``."""
 
     def prepare(self) -> None:
         """Create the table of progress, unless it exists."""
@@ -198,8 +198,8 @@ class SqlTable(RecordingTable):
             if self.changes is None or not (is_deletion := self.changes.deletions(rows)).any():
                 insert(rows.select(list(columns)))
                 return
-            # A delete may cascade to a row that has moved on. If an upsert conflicts with a row
-            # that is yet to be deleted, the halves of the chunk put them in order.
+            # Otherwise a delete could cascade to a row that has moved on. An upsert that conflicts
+            # with a row that is yet to be deleted is tried again.
             insert(where(rows.select(list(columns)), ~is_deletion))
             delete(where(rows.select(self.changes.required), is_deletion))
 
@@ -209,13 +209,13 @@ class SqlTable(RecordingTable):
         try:
             yield
         except Exception as error:
-            reason = str(error) if isinstance(error, RowError) else self._rejection(error)
+            rejection = error if isinstance(error, RowError) else self._rejection(error)
             # A trigger of SQLite can end the whole transaction.
-            if reason is None or not getattr(connection, "in_transaction", True):
+            if rejection is None or not getattr(connection, "in_transaction", True):
                 raise
             connection.execute("ROLLBACK TO SAVEPOINT chunk")
             connection.execute("RELEASE SAVEPOINT chunk")
-            raise RowError(reason) from error
+            raise rejection from None
         connection.execute("RELEASE SAVEPOINT chunk")
 
     def _create(self, connection: Connection, schema: pa.Schema) -> None:
