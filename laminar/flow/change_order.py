@@ -46,12 +46,20 @@ def order_warnings(step: Step, changes: ChangeColumns, time: str | None) -> Iter
             "a sink with a key takes the rows of a split as they arrive, also within lateness: "
             f"pass version={operation.column!r} to keep the latest"
         )
-    if not isinstance(operation, Fold | Join) or set(operation.by) <= key:
-        return
-    is_renamed = is_mapped and isinstance(reduction, Aggregates)  # probably, by the function
-    keeps_time = operation.asof if isinstance(operation, Join) else not emits_updates(origin)
-    if not (is_renamed or (time is not None and keeps_time)):
+    if isinstance(operation, Fold | Join) and not _keeps_order(
+        origin, changes.key, time, is_mapped
+    ):
         yield (
-            f"the step by {', '.join(operation.by)} spreads the changes of a sink's key over all "
-            "workers, so any of them may end up as the last: pass version= to the sink"
+            f"after the step by {', '.join(operation.by)}, the changes of a sink's key have no "
+            "order, so any of them may end up as the last: pass version= to the sink"
         )
+
+
+def _keeps_order(step: Step, key: Sequence[str], time: str | None, is_mapped: bool) -> bool:
+    """Whether a stateful step is known to keep the order of the changes of ``key``."""
+    operation = step.operation
+    if not isinstance(operation, Fold):
+        return isinstance(operation, Join) and operation.asof
+    is_renamed = is_mapped and isinstance(operation.reduction, Aggregates)  # probably
+    is_timed = time is not None and not emits_updates(step)
+    return set(operation.by) <= set(key) or is_renamed or is_timed

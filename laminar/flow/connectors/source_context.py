@@ -47,7 +47,7 @@ class Outputs(NamedTuple):
     order: Literal["direct", "indirect"] | None = None
     """Set if ``first`` or ``last`` takes the rows by arrival; indirect after a stateful step."""
     has_changes: bool = False
-    """Whether a keyed sink takes the rows by arrival, so that one worker must read all files."""
+    """Whether a keyed sink depends on the order of arrival, so that one worker reads all files."""
     excluded: dict[str, list[str]] | None = None
     """By watched folder, the subfolders that any run has written to. Planning adds to it."""
 

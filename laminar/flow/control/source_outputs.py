@@ -36,6 +36,7 @@ def outputs_by_source(
         is_only_output = len(direct) == len(source.outputs) == 1
         only_columns = columns.get(direct[0]) if is_only_output else None
         stages = _downstream(plan, source)
+        has_changes = _has_changes(source, stages)
         places, plain_folders = [], []
         for stage in stages:
             for branch in (*stage.outputs, *stage.late.values()):
@@ -49,8 +50,8 @@ def outputs_by_source(
             places=tuple(places),
             plain_folders=tuple(plain_folders),
             is_filtered=_is_filtered(source, stages),
-            order=_order(source, stages),
-            has_changes=any(_takes_changes_by_arrival(stage, source) for stage in stages),
+            order=_order(source, stages) or ("direct" if has_changes else None),
+            has_changes=has_changes,
         )
     return outputs
 
@@ -113,11 +114,17 @@ def _places(branch: Branch, table: Table | None) -> list[str]:
     return [str(sink.writing.table), *folders]
 
 
-def _takes_changes_by_arrival(stage: Stage, source: SourceStage) -> bool:
-    """Whether the order of reading counts. With a version, it still does for deletes and ties."""
-    if not isinstance(stage.reduction, Upsert) or stage.order is not None:
-        return False
-    return any(link.name == branch.name for link in stage.inputs for branch in source.outputs)
+def _has_changes(source: SourceStage, stages: list[Stage]) -> bool:
+    """Whether rows without event time reach a keyed sink, other than as plain totals."""
+    times = {branch.name: branch.event_time for branch in source.outputs}
+    untimed = {name for name, time in times.items() if time is None or time.processing}
+    first_steps = [
+        stage.reduction
+        for stage in stages
+        if stage.operator is not None and any(link.name in untimed for link in stage.inputs)
+    ]
+    needs_order = any(not isinstance(step, Aggregates) or step.is_ordered for step in first_steps)
+    return needs_order and any(isinstance(stage.reduction, Upsert) for stage in stages)
 
 
 def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indirect"] | None:
@@ -128,8 +135,6 @@ def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indir
     are_direct = []
     for stage in stages:
         reduction, inputs = stage.reduction, {link.name for link in stage.inputs}
-        if _takes_changes_by_arrival(stage, source):
-            are_direct.append(True)
         if not (isinstance(reduction, Aggregates) and reduction.is_ordered):
             continue
         if reduction.time is None or inputs & by_clock:

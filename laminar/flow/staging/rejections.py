@@ -28,6 +28,7 @@ from laminar.partition.gather import gather_rows
 REASON: Final = "_error"
 """The column that is added to rejected rows."""
 
+CONFLICT_RETRIES_MAX: Final = 8
 SHOWN_COLUMNS_MAX: Final = 4
 SHOWN_CHARS_MAX: Final = 100
 REASON_CHARS_MAX: Final = 500
@@ -109,7 +110,16 @@ def _rejections(
     # An old change must not get into a later half than the delete that supersedes it.
     if sink.changes and (order := sink.changes.order(rows)) is not None:
         rows, positions = gather_rows(rows, order), positions[order]
-    while len(rows):
+    for index, reason in _failures(sink, rows, write):
+        yield int(positions[index]), reason
+
+
+def _failures(
+    sink: StagedSink, rows: pa.RecordBatch, write: Callable[[pa.RecordBatch], None]
+) -> Iterator[tuple[int, str]]:
+    """Write all other rows, and yield the index and the reason of those that cannot be written."""
+    positions = np.arange(len(rows))
+    for retries_left in reversed(range(CONFLICT_RETRIES_MAX + 1)):
         conflicts: dict[int, str] = {}
         is_written = np.ones(len(rows), np.bool_)
         for index, error in _halving(rows, 0, write):
@@ -118,12 +128,14 @@ def _rejections(
                 conflicts[index] = str(error)
             else:
                 yield int(positions[index]), str(error)
-        if len(conflicts) == len(rows):
+        if not retries_left or len(conflicts) == len(rows):
             yield from ((int(positions[index]), reason) for index, reason in conflicts.items())
             return
         # Different keys come from different workers, so their changes have lost their order.
         waiting = _not_replaced(sink, rows, np.array([*conflicts], np.int64), is_written)
         rows, positions = gather_rows(rows, waiting), positions[waiting]
+        if not len(rows):
+            return
 
 
 def _not_replaced(sink: StagedSink, rows: pa.RecordBatch, indices: Ints, is_written: Flags) -> Ints:

@@ -96,7 +96,7 @@ def test_a_lost_table_is_refused_until_the_user_accepts_it(target, tmp_path):
 
 @slow
 @on("sqlite")
-@pytest.mark.parametrize("source", ["files", "folder", "table"])
+@pytest.mark.parametrize("source", ["files", "folder", "table", "last"])
 def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
     for number in range(12):
         keys = range(number, 12)
@@ -107,6 +107,8 @@ def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
             add_file(tmp_path, *(f"{key},{number}" for key in keys))
     read = flow.files if source == "files" else flow.folder
     rows = flow.read(read(tmp_path / "in")).map(lambda it: it.append_column("same", it["k"]))
+    if source == "last":
+        rows = rows.key_by("k").aggregate(v=("v", "last"))
     job = rows.write(target.sink(key="k", version="same" if source == "folder" else None))
     assert "warning" not in run(job, tmp_path, workers=3, available_now=True)
     assert {row[:2] for row in target.rows()} == {(key, key) for key in range(12)}
@@ -114,8 +116,10 @@ def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
 
 def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
     rows, sink = flow.read(flow.batches(iter)), flow.delta("table", key=["k", "day"])
-    with pytest.warns(UserWarning, match="the step by event spreads the changes"):
+    with pytest.warns(UserWarning, match="after the step by event, the changes"):
         rows.key_by("event").deduplicate().write(sink)
+    with pytest.warns(UserWarning, match="after the step by k, the changes"):
+        rows.key_by("k").join(rows.key_by("k")).write(sink)
     rows.key_by("k").deduplicate().write(sink)
     rows.key_by("event").deduplicate().write(flow.delta("table", key="k", version="v"))
     rows.event_time("time").key_by("event").deduplicate().write(sink)
