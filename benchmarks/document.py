@@ -79,6 +79,7 @@ TOPICS = {
         "streaming.long": "Stream processing on long inputs",
         "streaming.scheduled": "Scheduled runs",
         "kafka": "Kafka",
+        "streaming.upserts": "Tables that stay current",
         "outage": "Stream recovery",
         "state": "Keyed state",
         "checkpoint": "Checkpoints",

@@ -30,12 +30,13 @@ CHECKPOINT_S = 0.1
 TIMEOUT_S, THROUGHPUT_TIMEOUT_S = 120, 600
 
 
-class _Cluster:
+class Cluster:
     """The broker of ``KAFKA_SERVERS``, or a test broker while a contest runs."""
 
     def __init__(self) -> None:
         self.servers = os.environ.get(SERVERS_VARIABLE, "")
-        self.bids = ""
+        self.filled = ""
+        """The topic with a contest's input, once a trial has made it."""
 
     @contextmanager
     def running(self, trial: Trial) -> Iterator[Trial]:
@@ -63,7 +64,7 @@ class _Cluster:
 
 def contests(settings: Settings) -> Iterator[Contest]:
     """One worker each, on the same broker."""
-    cluster, repeats = _Cluster(), min(3, settings.repeats)
+    cluster, repeats = Cluster(), min(3, settings.repeats)
 
     def contestants(trial: Callable[..., Sample], entries: dict[str, str]) -> list[Contestant]:
         trials = {name: partial(trial, it, cluster, settings) for name, it in entries.items()}
@@ -123,19 +124,19 @@ def _child(entry: str, settings: Settings, **parameters: Any) -> Iterator[Child]
             child.stop()
 
 
-def _throughput(entry: str, cluster: _Cluster, settings: Settings) -> Sample:
+def _throughput(entry: str, cluster: Cluster, settings: Settings) -> Sample:
     from confluent_kafka import Producer
 
     count, servers = MESSAGES_QUICK if settings.quick else MESSAGES, cluster.servers
-    if not cluster.bids:
-        cluster.bids = cluster.topic()
+    if not cluster.filled:
+        cluster.filled = cluster.topic()
         producer = Producer({"bootstrap.servers": servers})
         for number in range(count):
-            producer.produce(cluster.bids, _bid(number), partition=number % PARTITIONS)
+            producer.produce(cluster.filled, _bid(number), partition=number % PARTITIONS)
             if (number + 1) % MESSAGES_QUICK == 0:  # before the producer's queue is full
                 producer.flush()
         producer.flush()
-    with _child(entry, settings, servers=servers, topic=cluster.bids, messages=count) as child:
+    with _child(entry, settings, servers=servers, topic=cluster.filled, messages=count) as child:
         report = child.expect(THROUGHPUT_TIMEOUT_S)
     terms = map(len, map(_bid, range(count))) if entry.endswith(":count") else range(count)
     if (report["rows"], report["total"]) != (count, sum(terms)):
@@ -143,7 +144,7 @@ def _throughput(entry: str, cluster: _Cluster, settings: Settings) -> Sample:
     return Sample(count / report["seconds"])
 
 
-def _latency(entry: str, cluster: _Cluster, settings: Settings) -> Sample:
+def _latency(entry: str, cluster: Cluster, settings: Settings) -> Sample:
     from confluent_kafka import Consumer, Producer, TopicPartition
 
     source, target, common = (

@@ -1,10 +1,11 @@
-"""Quix Streams, exactly once, on JSON topics."""
+"""Quix Streams on JSON topics."""
 
 from __future__ import annotations
 
 import time
 import uuid
 from typing import Any
+from urllib.parse import urlsplit
 
 from quixstreams import Application
 
@@ -12,12 +13,14 @@ from benchmarks.child import Link
 from benchmarks.peers.consume_loop import TUNING, exit_with_parent
 
 
-def _application(servers: str, scratch: str, every_s: float) -> Any:
+def _application(
+    servers: str, scratch: str, every_s: float, guarantee: str = "exactly-once"
+) -> Any:
     return Application(
         broker_address=servers,
         consumer_group=uuid.uuid4().hex,
         auto_offset_reset="earliest",
-        processing_guarantee="exactly-once",
+        processing_guarantee=guarantee,
         commit_interval=every_s,
         consumer_poll_timeout=0.02,
         consumer_extra_config=TUNING,
@@ -50,3 +53,30 @@ def copy(
     application.dataframe(application.topic(topic)).to_topic(application.topic(target))
     exit_with_parent(link)
     application.run()
+
+
+def upsert(
+    link: Link, *, servers: str, topic: str, messages: int, target: str, scratch: str
+) -> None:
+    """Its PostgreSQL sink, at least once, without metadata or checks of the schema."""
+    from quixstreams.sinks.community.postgresql import PostgreSQLSink
+
+    start, url, rows = time.monotonic(), urlsplit(target), 0
+    application = _application(servers, scratch, 1.0, "at-least-once")
+    sink = PostgreSQLSink(
+        *(url.hostname, url.port, url.path[1:], url.username, url.password, "customers"),
+        schema_auto_update=False,
+        primary_key_columns="id",
+        upsert_on_primary_key=True,
+        include_metadata=False,
+    )
+
+    def count(_: object) -> None:
+        nonlocal rows
+        rows += 1
+        if rows == messages:
+            application.stop()  # commits the last rows
+
+    application.dataframe(application.topic(topic)).update(count).sink(sink)
+    application.run()
+    link.report(seconds=time.monotonic() - start)
