@@ -89,7 +89,7 @@ def merge_loop(link: Link, *, source: str, target: str, batch_rows: int, scratch
 
     def loop() -> None:
         table = DeltaTable(target)
-        for rows in _last_changes(source, batch_rows):
+        for rows in _last_changes(source, batch_rows, is_sorted=False):
             merger = table.merge(rows, "t.id = s.id", "s", "t", streamed_exec=False)
             merger.when_matched_update_all("t.lsn <= s.lsn").when_not_matched_insert_all().execute()
 
@@ -158,10 +158,11 @@ def _run(source: Any, target: str, scratch: str, **options: Any) -> None:
     flow.run(flow.read(source).write(sink), workers=1, store=f"{scratch}/state", **options)
 
 
-def _last_changes(source: str, batch_rows: int) -> Iterator[pa.Table]:
-    """The file is in the order of its versions. Sorted keys make the index's updates local."""
+def _last_changes(source: str, batch_rows: int, *, is_sorted: bool = True) -> Iterator[pa.Table]:
+    """The file is in the order of its versions. Sorted keys help an index, but not a merge."""
     for batch in pq.ParquetFile(source).iter_batches(batch_rows):
-        yield pl.DataFrame(batch).unique("id", keep="last").sort("id").to_arrow()
+        rows = pl.DataFrame(batch).unique("id", keep="last")
+        yield (rows.sort("id") if is_sorted else rows).to_arrow()
 
 
 def _timed(link: Link, work: Callable[[], None]) -> None:

@@ -44,6 +44,12 @@ DIGEST = (
     "SELECT count(*), sum(id), sum(lsn), sum(lsn % 1000 * (id % 1000)), sum(length(name)), "
     "sum(CAST(amount * 4 AS bigint)) FROM {}"
 )
+METHOD = (
+    " In this and the next three contests, versioned changes of random keys go from Parquet into "
+    f"an empty table. A loop reduces {BATCH_ROWS:,} rows at a time to the last change of each key, "
+    "sorts them for PostgreSQL, and records no progress. Laminar's time includes the start of its "
+    "worker. Sums over all columns of the table are checked."
+)
 Target = Callable[[Path], AbstractContextManager[str]]
 """Sets up a table in a folder, and yields its location."""
 
@@ -52,7 +58,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     """One worker; the database shares the machine."""
     settings.scratch.mkdir(parents=True, exist_ok=True)
     divisor = QUICK_DIVISOR if settings.quick else 1
-    for scale, size in [(1, ""), (10, ", ten times the changes and keys")]:
+    for scale, size in [(1, ", base size"), (10, ", ten times the changes and keys")]:
         yield _against_loops(
             f"Upserts into PostgreSQL{size}",
             {PSYCOPG: "psycopg_loop", ADBC: "adbc_loop"},
@@ -88,7 +94,7 @@ def _against_loops(
         report = _trial(f"upserts:{entry}", target, _expected(source), settings, **options)
         return Sample(count / report["seconds"], {PEAK: report["peak_mib"]})
 
-    entries = {OURS: "laminar_file", **loops}
+    entries, is_first = {OURS: "laminar_file", **loops}, target is _postgres and repeats is None
     return Contest(
         title=title,
         unit="changes/s",
@@ -100,12 +106,7 @@ def _against_loops(
             ]
         ],
         targets={(OURS, name): 0.8 for name in loops},
-        remark=(
-            f"{count:,} versioned changes of {count // 2:,} random keys, from Parquet into an "
-            f"empty table. A loop reduces {BATCH_ROWS:,} rows at a time to the last change of each "
-            "key, and sorts them; it records no progress. Laminar's time includes its worker's "
-            "start. Sums over all columns of the table are checked."
-        ),
+        remark=f"{count:,} changes of {count // 2:,} keys.{METHOD if is_first else ''}",
         repeats=repeats,
         warm_ups=0,
     )

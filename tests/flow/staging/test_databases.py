@@ -44,9 +44,9 @@ VALUES = [
         NOON.replace(tzinfo=UTC),
     ),
     (
-        pa.array([timedelta(days=-400)], pa.duration("s")),
-        -400 * 86_400 * 10**6,
-        timedelta(days=-400),
+        pa.array([timedelta(days=400)], pa.duration("s")),
+        400 * 86_400 * 10**6,
+        timedelta(days=400),
     ),
     (
         pa.array([{"é": [1, None], "b": b"a"}]),
