@@ -45,7 +45,7 @@ DIGEST = (
     "sum(CAST(amount * 4 AS bigint)) FROM {}"
 )
 METHOD = (
-    " In this and the next three contests, versioned changes of random keys go from Parquet into "
+    " In this and the next two contests, versioned changes of random keys go from Parquet into "
     f"an empty table. A loop reduces {BATCH_ROWS:,} rows at a time to the last change of each key, "
     "sorts them for PostgreSQL, and records no progress. Laminar's time includes the start of its "
     "worker. Sums over all columns of the table are checked."
@@ -58,23 +58,13 @@ def contests(settings: Settings) -> Iterator[Contest]:
     """One worker; the database shares the machine."""
     settings.scratch.mkdir(parents=True, exist_ok=True)
     divisor = QUICK_DIVISOR if settings.quick else 1
-    for scale, size in [(1, ", base size"), (10, ", ten times the changes and keys")]:
-        yield _against_loops(
-            f"Upserts into PostgreSQL{size}",
-            {PSYCOPG: "psycopg_loop", ADBC: "adbc_loop"},
-            _postgres,
-            scale * POSTGRES_CHANGES // divisor,
-            settings,
-            repeats=1 if scale > 1 else None,
-        )
-        yield _against_loops(
-            f"Upserts into Delta{size}",
-            {MERGE: "merge_loop"},
-            _delta,
-            scale * DELTA_CHANGES // divisor,
-            settings,
-            repeats=1 if scale > 1 else None,
-        )
+    count, loop = POSTGRES_CHANGES // divisor, {PSYCOPG: "psycopg_loop"}
+    title, loops = "Upserts into PostgreSQL", loop | {ADBC: "adbc_loop"}
+    yield _against_loops(f"{title}, base size", loops, _postgres, count, settings)
+    larger = f"{title}, ten times the changes and keys"
+    yield _against_loops(larger, loop, _postgres, 10 * count, settings, repeats=1)
+    count = DELTA_CHANGES // divisor
+    yield _against_loops("Upserts into Delta", {MERGE: "merge_loop"}, _delta, count, settings)
     yield _from_kafka(TOPIC_CHANGES // divisor, settings)
     yield _newest_keys(TABLE_ROWS // divisor, FILE_ROWS // divisor, settings)
     yield _delays(settings)
@@ -86,7 +76,7 @@ def _against_loops(
     target: Target,
     count: int,
     settings: Settings,
-    repeats: int | None,
+    repeats: int | None = None,
 ) -> Contest:
     def trial(entry: str) -> Sample:
         source = _changes(count, settings.cache)
