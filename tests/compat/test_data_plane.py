@@ -92,6 +92,8 @@ async def with_release_peer(commit, program, authority=None):
                 address = (await line()).strip()
                 node.sender.register_peer("old", address)
                 yield node, address, line
+                # A closing sender waits for acknowledgements, which a killed peer never sends.
+                await stack.aclose()
             finally:
                 peer.kill()
 
