@@ -14,8 +14,8 @@ import msgspec
 import pyarrow as pa
 
 from laminar.arrow.compaction import to_ipc_stream
-from laminar.flow.connectors.stored_parts import PartWriter
 from laminar.flow.kafka.encoding import MessageEncoder
+from laminar.flow.staging.stored_parts import PartWriter
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store

@@ -26,11 +26,11 @@ from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import CorruptObjectError
 from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
-from laminar.flow.connectors.stored_parts import PART_BYTES, PartWriter
 from laminar.flow.operators.grouping import plain
 from laminar.flow.staging.backlog import Backlog, Staged
 from laminar.flow.staging.committer import Committer
 from laminar.flow.staging.sink import StagedSink
+from laminar.flow.staging.stored_parts import PART_BYTES, PartWriter
 from laminar.model import BarrierFlags, CheckpointId
 from laminar.state.snapshot import Json
 from laminar.wire.messages import Barrier
@@ -145,7 +145,7 @@ class ToStagedSink:
             self._changed.set()
 
     def _transactions_of(self, id_: int) -> Sequence[Json]:
-        """Those of all workers. The log keeps the record until this worker has gone on."""
+        """All workers' transactions of a checkpoint, whose record stays until this call ends."""
         record = self._log.read(id_)
         shares = record.transactions.get(self._name, ()) if isinstance(record, Checkpoint) else ()
         if [Staged.of(share).id for share in shares] != [id_] * len(self._epoch.nodes):

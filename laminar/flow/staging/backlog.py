@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from laminar.errors import AlreadyExistsError, NotFoundError
-from laminar.flow.connectors.stored_parts import Part, PartWriter
+from laminar.flow.staging.stored_parts import Part, PartWriter
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results, side_by_side
 from laminar.storage.store import Store
@@ -134,8 +134,11 @@ class Backlog:
         def is_abandoned(found: _Object) -> bool:
             return found.folder == "rows" and found.detail < epoch and found.id > last
 
-        objects = self._objects()
-        self._delete(it for it in objects if _is_obsolete(it, applied) or is_abandoned(it))
+        self._delete(
+            found
+            for found in self._objects()
+            if _is_obsolete(found, applied) or is_abandoned(found)
+        )
 
     def has_rows(self, restored: Sequence[Json]) -> bool:
         """Whether the ``restored`` checkpoint or an earlier one has rows that are not applied."""

@@ -105,7 +105,7 @@ class ChangeColumns:
 
 
 def _sorting(values: Any) -> Ints | None:
-    """A stable order, unless the values are in it."""
+    """The indices of a stable sort, or None if the values are sorted."""
     if not pc.less(values[1:], values[:-1]).true_count:
         return None
     return np.asarray(pc.sort_indices(values), np.int64)

@@ -18,10 +18,10 @@ import pyarrow as pa
 from laminar.checkpoint.history import is_superseded
 from laminar.checkpoint.log import JobLog
 from laminar.errors import NotFoundError, OutputError
-from laminar.flow.connectors.stored_parts import Part
 from laminar.flow.operators.grouping import concatenated
 from laminar.flow.staging.backlog import COMMIT_BYTES_MAX, Backlog
 from laminar.flow.staging.sink import Commit, StagedSink, writer_name
+from laminar.flow.staging.stored_parts import Part
 from laminar.model import Epoch
 from laminar.storage.cloud.request_threads import side_by_side
 

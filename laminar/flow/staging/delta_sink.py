@@ -49,7 +49,7 @@ from laminar.io.schema import arranged, check_columns, conform
 from laminar.io.target import Target
 from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.parquet_writer import check_length
-from laminar.io.write.segments import NAME_BYTES_MAX
+from laminar.io.write.segments import check_folder_name
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
 
@@ -188,8 +188,7 @@ class KeyedDeltaSink(StagedSink):
 def _partition_values(name: str, values: Any) -> Any:
     """Delta reads an empty partition value as null, so a merge must match and check it as one."""
     for text in filter(None, pc.unique(values).to_pylist()):
-        if len(f"{quote(name)}={quote(text, safe='')}") > NAME_BYTES_MAX:
-            raise ValueError(f"its folder's name would have more than {NAME_BYTES_MAX} bytes")
+        check_folder_name(f"{quote(name)}={quote(text, safe='')}")
     return pc.if_else(pc.equal(values, pa.scalar("")), pa.scalar(None, pa.string()), values)
 
 

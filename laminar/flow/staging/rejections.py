@@ -139,7 +139,7 @@ def _failures(
 
 
 def _not_replaced(sink: StagedSink, rows: pa.RecordBatch, indices: Ints, is_written: Flags) -> Ints:
-    """Those of the ``indices`` whose key has no later row that is written."""
+    """The ``indices`` of the rows whose key has no later written row."""
     if sink.changes is None:
         return indices
     keys = group(rows, sink.changes.key).ids

@@ -145,7 +145,7 @@ class SegmentWriter:
         rows = pa.Table.from_batches([batch]).drop_columns(self._partition_by)
         runs = folders(batch, self._partition_by, for_table=self._store.for_table)
         for folder, start, stop in runs:
-            _check_name(folder)
+            check_folder_name(folder)
             yield folder, rows[start:stop]
 
     def _append(self, folder: str, rows: pa.Table) -> None:
@@ -181,7 +181,7 @@ class SegmentWriter:
         file.sink.close()
 
 
-def _check_name(folder: str) -> None:
+def check_folder_name(folder: str) -> None:
     """A folder is created after the checkpoint, when failing would block the job for good."""
     encoded = folder.encode()
     if len(encoded) > PATH_BYTES_MAX or max(map(len, encoded.split(b"/"))) > NAME_BYTES_MAX:

@@ -10,8 +10,7 @@ import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError, LaminarError, OutputError
-from laminar.flow.connectors import stored_parts
-from laminar.flow.staging import committer
+from laminar.flow.staging import committer, stored_parts
 from tests.flow.staging.targets import on_all
 
 NAMES = ["", "a", "A", "a ", "o'b\\", '"; DROP TABLE t; --', "é\n,%s", "\\N", "z" * 300]

@@ -8,8 +8,7 @@ import pytest
 from laminar import flow
 from laminar.checkpoint.records import Generation
 from laminar.errors import ConfigError, NewerFormatError, OutputError, StoreError
-from laminar.flow.connectors import stored_parts
-from laminar.flow.staging import backlog, committer
+from laminar.flow.staging import backlog, committer, stored_parts
 from laminar.storage.local.folder_store import FolderStore
 from tests.flow.staging.targets import Staging, on_all
 

@@ -18,9 +18,9 @@ from confluent_kafka.admin import AdminClient
 from laminar import flow
 from laminar.errors import InputError, NewerFormatError, OutputError
 from laminar.flow import kafka
-from laminar.flow.connectors import stored_parts
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.kafka import clients, commit_log, publisher, topic_reader
+from laminar.flow.staging import stored_parts
 from laminar.storage.local.folder_store import FolderStore
 from tests.interop.kafka.broker import until
 

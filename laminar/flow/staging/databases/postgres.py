@@ -64,7 +64,7 @@ class PostgresTable(SqlTable):
         super().__init__(names, changes)
         self._settings = _DEFAULTS | _parsed(url) | {"client_encoding": "UTF8"}
         address = ":".join(
-            str(self._settings[it]) for it in ("host", "port") if it in self._settings
+            str(self._settings[name]) for name in ("host", "port") if name in self._settings
         )
         self._place = f"postgresql://{address}/{self._settings.get('dbname', '')}"
         self._shown = ".".join(names)
