@@ -45,8 +45,8 @@ DIGEST = (
     "sum(CAST(amount * 4 AS bigint)) FROM {}"
 )
 METHOD = (
-    " In this and the next two contests, versioned changes of random keys go from Parquet into "
-    f"an empty table. A loop reduces {BATCH_ROWS:,} rows at a time to the last change of each key, "
+    "In the contests against a loop, versioned changes of random keys go from Parquet into an "
+    f"empty table. A loop reduces {BATCH_ROWS:,} rows at a time to the last change of each key, "
     "sorts them for PostgreSQL, and records no progress. Laminar's time includes the start of its "
     "worker. Sums over all columns of the table are checked."
 )
@@ -63,8 +63,10 @@ def contests(settings: Settings) -> Iterator[Contest]:
     yield _against_loops(f"{title}, base size", loops, _postgres, count, settings)
     larger = f"{title}, ten times the changes and keys"
     yield _against_loops(larger, loop, _postgres, 10 * count, settings, repeats=1)
-    count = DELTA_CHANGES // divisor
-    yield _against_loops("Upserts into Delta", {MERGE: "merge_loop"}, _delta, count, settings)
+    count, loop = DELTA_CHANGES // divisor, {MERGE: "merge_loop"}
+    yield _against_loops("Upserts into Delta, base size", loop, _delta, count, settings)
+    larger = "Upserts into Delta, ten times the changes and keys"
+    yield _against_loops(larger, loop, _delta, 10 * count, settings, repeats=1)
     yield _from_kafka(TOPIC_CHANGES // divisor, settings)
     yield _newest_keys(TABLE_ROWS // divisor, FILE_ROWS // divisor, settings)
     yield _delays(settings)
@@ -84,7 +86,7 @@ def _against_loops(
         report = _trial(f"upserts:{entry}", target, _expected(source), settings, **options)
         return Sample(count / report["seconds"], {PEAK: report["peak_mib"]})
 
-    entries, is_first = {OURS: "laminar_file", **loops}, target is _postgres and repeats is None
+    entries = {OURS: "laminar_file", **loops}
     return Contest(
         title=title,
         unit="changes/s",
@@ -96,7 +98,7 @@ def _against_loops(
             ]
         ],
         targets={(OURS, name): 0.8 for name in loops},
-        remark=f"{count:,} changes of {count // 2:,} keys.{METHOD if is_first else ''}",
+        remark=f"{count:,} changes of {count // 2:,} keys.",
         repeats=repeats,
         warm_ups=0,
     )
