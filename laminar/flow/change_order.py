@@ -1,4 +1,9 @@
-"""Whether the changes of a key reach a keyed sink in the order that its user expects. Pure."""
+"""Whether the changes of a key reach a keyed sink in the order that its user expects. Pure.
+
+The changes of a key keep their order only if they all take one path. That path begins at a source,
+or at the step that computes them. A step by another key spreads them over workers, and two
+branches spread them over batches.
+"""
 
 from __future__ import annotations
 
@@ -12,54 +17,72 @@ from laminar.flow.steps import (
     EventTime,
     Fold,
     Join,
+    Map,
+    Operation,
     Step,
-    Union,
     emits_updates,
     origin_of,
 )
 
+_REMEDY = "so any change of a key may end up as the last: pass version= to the sink"
+
 
 def is_in_order(step: Step, key: Sequence[str]) -> bool:
     """Whether the rows are results of state by ``key``, whose order no timestamp may change."""
-    fold = origin_of(step)[0].operation
-    if not isinstance(fold, Fold) or isinstance(fold.reduction, Deduplicate):
-        return False
-    return set(fold.by) <= set(key)
+    fold = origin_of(step).operation
+    return isinstance(fold, Fold) and _computes_rows(fold) and set(fold.by) <= set(key)
 
 
-def order_warnings(step: Step, changes: ChangeColumns, time: str | None) -> Iterator[str]:
+def order_warnings(last: Step, changes: ChangeColumns) -> Iterator[str]:
     """The reasons why the table may keep another change of a key than the expected one."""
-    origin, is_mapped = origin_of(step)
-    operation, key = origin.operation, set(changes.key)
-    reduction = operation.reduction if isinstance(operation, Fold) else None
-    if isinstance(operation, Union) and not is_mapped:
-        for upstream in origin.inputs:
-            yield from order_warnings(upstream, changes, time)
-    if isinstance(reduction, Ranking) and reduction.n > 1 and not is_mapped:
-        is_final = not emits_updates(origin) and key > set(reduction.by)
-        if not (is_final or reduction.rank in key):
-            yield "top() emits several rows per key: give it rank=, and add that to the sink's key"
-    if changes.version is not None:
-        return
+    key, seen, waiting = set(changes.key), set(), [(last, False)]
+    while waiting:
+        step, is_mapped = waiting.pop()
+        operation = step.operation
+        if isinstance(operation, Fold) and _repeats_key(step, operation, key):
+            yield (
+                "top() emits several rows per key: give it rank= and no ties=, and add the rank to "
+                "the sink's key"
+            )
+        if step in seen:
+            reason = f"a union merges two branches of one stream in no order, {_REMEDY}"
+        else:
+            reason = _why_unordered(operation, key, is_mapped)
+            if not _computes_rows(operation):
+                inputs = step.inputs[:1] if isinstance(operation, Join) else step.inputs
+                waiting += [(before, is_mapped or isinstance(operation, Map)) for before in inputs]
+        seen.add(step)
+        if reason and changes.version is None:
+            yield reason
+            return
+
+
+def _computes_rows(operation: Operation) -> bool:
+    """Whether a step emits its own results, instead of passing rows on."""
+    return isinstance(operation, Fold) and not isinstance(operation.reduction, Deduplicate)
+
+
+def _why_unordered(operation: Operation, key: set[str], is_mapped: bool) -> str:
     if isinstance(operation, EventTime) and operation.lateness_us:
-        yield (
+        return (
             "a sink with a key takes the rows of a split as they arrive, also within lateness: "
             f"pass version={operation.column!r} to keep the latest"
         )
-    if isinstance(operation, Fold | Join) and not _keeps_order(
-        origin, changes.key, time, is_mapped
-    ):
-        yield (
-            f"after the step by {', '.join(operation.by)}, the changes of a sink's key have no "
-            "order, so any of them may end up as the last: pass version= to the sink"
-        )
+    if isinstance(operation, Fold):
+        # A function may rename the key of totals. Merging their keys would be wrong in any order.
+        is_renamed = is_mapped and isinstance(operation.reduction, Aggregates)
+        is_ordered = is_renamed or set(operation.by) <= key
+    elif isinstance(operation, Join):
+        is_ordered = operation.asof and set(operation.by) <= key
+    else:
+        return ""
+    by = ", ".join(operation.by)
+    return "" if is_ordered else f"the step by {by} does not keep the order of rows, {_REMEDY}"
 
 
-def _keeps_order(step: Step, key: Sequence[str], time: str | None, is_mapped: bool) -> bool:
-    """Whether a stateful step is known to keep the order of the changes of ``key``."""
-    operation = step.operation
-    if not isinstance(operation, Fold):
-        return isinstance(operation, Join) and operation.asof
-    is_renamed = is_mapped and isinstance(operation.reduction, Aggregates)  # probably
-    is_timed = time is not None and not emits_updates(step)
-    return set(operation.by) <= set(key) or is_renamed or is_timed
+def _repeats_key(step: Step, fold: Fold, key: set[str]) -> bool:
+    """Whether one result of a ranking may have several rows with one ``key``."""
+    ranking = fold.reduction
+    if not isinstance(ranking, Ranking) or (not emits_updates(step) and key > set(ranking.by)):
+        return False
+    return ranking.ties or (ranking.n > 1 and ranking.rank not in key)

@@ -220,15 +220,14 @@ def emits_updates(step: Step) -> bool:
     return any(map(emits_updates, step.inputs))
 
 
-def origin_of(step: Step) -> tuple[Step, bool]:
-    """The step whose rows this one passes on, and whether a function changes them."""
-    is_mapped = False
+def origin_of(step: Step) -> Step:
+    """The step whose rows this one maps, filters or partitions."""
     while isinstance(step.operation, Map | Filter | KeyBy):
-        step, is_mapped = step.inputs[0], is_mapped or isinstance(step.operation, Map)
-    return step, is_mapped
+        step = step.inputs[0]
+    return step
 
 
 def result_key(step: Step) -> tuple[str, ...]:
     """The key of the windows or totals that this step passes on, which arrive in no fixed order."""
-    fold = origin_of(step)[0].operation
+    fold = origin_of(step).operation
     return fold.by if isinstance(fold, Fold) and fold.window is not None else ()

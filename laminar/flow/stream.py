@@ -116,7 +116,7 @@ class Stream:
         _check_sink(sink)
         rows, name = self, _checked_name(name)
         if isinstance(sink, StagedSink) and (changes := sink.changes):
-            for warning in order_warnings(self.step, changes, self.time):
+            for warning in order_warnings(self.step, changes):
                 warnings.warn(warning, stacklevel=2)
             time = None if is_in_order(self.step, changes.key) else self.time
             keyed = replace(self, time=time).key_by(*changes.key)

@@ -133,6 +133,12 @@ class Staging:
         self.commit()
 
 
+def add_file(folder, *rows, header="k,v"):
+    (folder / "in").mkdir(exist_ok=True)
+    number = len(list((folder / "in").iterdir()))
+    (folder / f"in/{number:03}.csv").write_text("\n".join([header, *rows]) + "\n")
+
+
 def run(job, folder, **options):
     """Returns the job's events."""
     events = []

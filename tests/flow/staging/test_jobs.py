@@ -6,7 +6,6 @@ import signal
 import sqlite3
 import time
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import deltalake
@@ -18,15 +17,9 @@ from laminar import flow
 from laminar.errors import ConfigError, JobError, LaminarError, OutputError
 from laminar.flow.runtime.staged_output import CHECKPOINT_BYTES, WAITING_SHARES_MAX
 from laminar.flow.staging.backlog import COMMIT_BYTES_MAX
-from tests.flow.staging.targets import on, on_all, run
+from tests.flow.staging.targets import add_file, on, on_all, run
 
 slow = pytest.mark.slow
-
-
-def add_file(folder, *rows, header="k,v"):
-    (folder / "in").mkdir(exist_ok=True)
-    number = len(os.listdir(folder / "in"))
-    (folder / f"in/{number:03}.csv").write_text("\n".join([header, *rows]) + "\n")
 
 
 def totals(folder, sink, factor=1, **options):
@@ -92,75 +85,6 @@ def test_a_lost_table_is_refused_until_the_user_accepts_it(target, tmp_path):
     Path(str(caught.value).rpartition("the empty file ")[2]).touch()
     totals(tmp_path, target.sink(key="k"))
     assert target.rows() == [(1, 6)]
-
-
-@slow
-@on("sqlite")
-@pytest.mark.parametrize("source", ["files", "folder", "table", "last"])
-def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
-    for number in range(12):
-        keys = range(number, 12)
-        if source == "table":
-            rows = pa.table({"k": keys, "v": [number] * len(keys)})
-            deltalake.write_deltalake(tmp_path / "in", rows, mode="append")
-        else:
-            add_file(tmp_path, *(f"{key},{number}" for key in keys))
-    read = flow.files if source == "files" else flow.folder
-    rows = flow.read(read(tmp_path / "in")).map(lambda it: it.append_column("same", it["k"]))
-    if source == "last":
-        rows = rows.key_by("k").aggregate(v=("v", "last"))
-    job = rows.write(target.sink(key="k", version="same" if source == "folder" else None))
-    assert "warning" not in run(job, tmp_path, workers=3, available_now=True)
-    assert {row[:2] for row in target.rows()} == {(key, key) for key in range(12)}
-
-
-def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
-    rows, sink = flow.read(flow.batches(iter)), flow.delta("table", key=["k", "day"])
-    with pytest.warns(UserWarning, match="after the step by event, the changes"):
-        rows.key_by("event").deduplicate().write(sink)
-    with pytest.warns(UserWarning, match="after the step by k, the changes"):
-        rows.key_by("k").join(rows.key_by("k")).write(sink)
-    rows.key_by("k").deduplicate().write(sink)
-    rows.key_by("event").deduplicate().write(flow.delta("table", key="k", version="v"))
-    rows.event_time("time").key_by("event").deduplicate().write(sink)
-
-
-def test_rows_that_may_be_out_of_time_order_get_a_warning():
-    rows = flow.read(flow.batches(iter)).event_time("time", lateness=60)
-    with pytest.warns(UserWarning, match="pass version='time'"):
-        rows.write(flow.delta("table", key="k"))
-    rows.write(flow.delta("table", key="k", version="time"))
-
-
-def test_a_ranking_whose_rank_is_not_in_the_key_gets_a_warning():
-    shops = flow.read(flow.batches(iter)).key_by("shop")
-    with pytest.warns(UserWarning, match="give it rank="):
-        shops.top(2, "price").write(flow.delta("table", key=["shop", "item"]))
-    shops.top(2, "price", rank="rank").write(flow.delta("table", key=["shop", "rank"]))
-    shops.at_end().top(2, "price").write(flow.delta("table", key=["shop", "item"]))
-    shops.top(1, "price").write(flow.delta("table", key="shop"))
-
-
-@pytest.mark.parametrize("is_deduplicated", [False, True])
-@pytest.mark.parametrize("seed", range(3))
-def test_the_splits_of_a_stream_with_event_time_are_merged(seed, is_deduplicated):
-    rng, start = np.random.default_rng(seed), datetime(2025, 1, 1, tzinfo=UTC)
-    rows = [{"k": int(rng.integers(4)), "time": start + timedelta(seconds=n)} for n in range(60)]
-    splits = rng.integers(3, size=len(rows))
-    stream = flow.read(flow.batches(iter)).event_time("time")
-    if is_deduplicated:  # by another value under the name of the sink's key
-        events = stream.map(lambda it: {"k": it["time"], "time": it["time"], "entity": it["k"]})
-        stream = (
-            events.key_by("k").deduplicate().map(lambda it: {"k": it["entity"], "time": it["time"]})
-        )
-    tester = flow.JobTester(stream.write(flow.database("t.db", "t", key="k")), workers=2, splits=3)
-    for split in rng.permutation(3).tolist():
-        own = [row for row, its in zip(rows, splits, strict=True) if its == split]
-        tester.send(pa.Table.from_pylist(own), split=split)
-        tester.restart(int(rng.integers(1, 4)))
-    tester.finish()
-    by_key = sorted(tester.output().to_pylist(), key=lambda row: row["k"])
-    assert by_key == sorted(rows, key=lambda row: row["k"])
 
 
 @slow

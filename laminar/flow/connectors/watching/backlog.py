@@ -4,7 +4,8 @@ Invariant: in a job that uses event time, each item states a time that no unread
 precedes. The runtime keeps the watermark behind that time.
 
 A small backlog holds the watermark until its end. A large one would then keep all of its windows
-in memory, so its files are indexed first, and read by their earliest timestamp.
+in memory, so its files are indexed first, and read by their earliest timestamp. Files with the
+changes of keys keep their order; the index then only bounds the watermark.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class BacklogReader:
         self._indexes: dict[str, TimeIndex] = {}
         self._scanned_bytes = 0
 
-    def items(self, files: Sequence[UnreadFile]) -> Iterator[Item]:
+    def items(self, files: Sequence[UnreadFile], *, keeps_order: bool) -> Iterator[Item]:
         """The rows of ``files``. Renamed ones come first, since others may have their names."""
         if self._times is not None and files:
             yield self._item(files[0], NO_ROWS, BEGIN_OF_TIME)
@@ -59,7 +60,8 @@ class BacklogReader:
         files = [file for file in files if not file.renamed_to]
         if self._times is not None and sum(file.size_bytes for file in files) > HELD_BYTES_MAX:
             yield from self._index(files, self._times)
-            files = sorted(files, key=lambda file: self._earliest[file.name])
+            if not keeps_order:
+                files = sorted(files, key=lambda file: self._earliest[file.name])
         remaining = suffix_minima([self._earliest.get(file.name, BEGIN_OF_TIME) for file in files])
         for opened, after_file in zip(self._opener.each(files), remaining[1:], strict=True):
             if opened is not None:

@@ -256,7 +256,8 @@ class _Reading:
         listed_us = time.time_ns() // 1000
         backlog = self._backlog()
         compact = partial(self._compact, listed_max=LISTED_MAX)
-        yield from BacklogReader(self._opener, self._times, compact).items(backlog)
+        reader = BacklogReader(self._opener, self._times, compact)
+        yield from reader.items(backlog, keeps_order=self._folder.outputs.has_changes)
         has_moved = bool(backlog)
         for follower in self._followers.values():
             for lane in follower.advance():
@@ -372,7 +373,8 @@ class _Reading:
             return "another stateful step precedes them"
         if len(self._lanes) < LANES:
             return "several workers read the table"
-        return "the job reads its files by event time" if self._times else None
+        is_sorted = self._times and not self._folder.outputs.has_changes
+        return "the job reads its files by event time" if is_sorted else None
 
     def _agreed(self, name: str, value: Json) -> Json:
         if self._context is None:
