@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.steps import (
@@ -17,7 +16,6 @@ from laminar.flow.steps import (
     EventTime,
     Fold,
     Join,
-    Map,
     Operation,
     Step,
     emits_updates,
@@ -35,9 +33,9 @@ def is_in_order(step: Step, key: Sequence[str]) -> bool:
 
 def order_warnings(last: Step, changes: ChangeColumns) -> Iterator[str]:
     """The reasons why the table may keep another change of a key than the expected one."""
-    key, seen, waiting = set(changes.key), set(), [(last, False)]
+    key, seen, waiting = set(changes.key), set(), [last]
     while waiting:
-        step, is_mapped = waiting.pop()
+        step = waiting.pop()
         operation = step.operation
         if isinstance(operation, Fold) and _repeats_key(step, operation, key):
             yield (
@@ -47,10 +45,9 @@ def order_warnings(last: Step, changes: ChangeColumns) -> Iterator[str]:
         if step in seen:
             reason = f"a union merges two branches of one stream in no order, {_REMEDY}"
         else:
-            reason = _why_unordered(operation, key, is_mapped)
+            reason = _why_unordered(operation, key)
             if not _computes_rows(operation):
-                inputs = step.inputs[:1] if isinstance(operation, Join) else step.inputs
-                waiting += [(before, is_mapped or isinstance(operation, Map)) for before in inputs]
+                waiting += step.inputs[:1] if isinstance(operation, Join) else step.inputs
         seen.add(step)
         if reason and changes.version is None:
             yield reason
@@ -62,22 +59,18 @@ def _computes_rows(operation: Operation) -> bool:
     return isinstance(operation, Fold) and not isinstance(operation.reduction, Deduplicate)
 
 
-def _why_unordered(operation: Operation, key: set[str], is_mapped: bool) -> str:
+def _why_unordered(operation: Operation, key: set[str]) -> str:
     if isinstance(operation, EventTime) and operation.lateness_us:
         return (
             "a sink with a key takes the rows of a split as they arrive, also within lateness: "
             f"pass version={operation.column!r} to keep the latest"
         )
-    if isinstance(operation, Fold):
-        # A function may rename the key of totals. Merging their keys would be wrong in any order.
-        is_renamed = is_mapped and isinstance(operation.reduction, Aggregates)
-        is_ordered = is_renamed or set(operation.by) <= key
-    elif isinstance(operation, Join):
-        is_ordered = operation.asof and set(operation.by) <= key
-    else:
-        return ""
-    by = ", ".join(operation.by)
-    return "" if is_ordered else f"the step by {by} does not keep the order of rows, {_REMEDY}"
+    if isinstance(operation, Fold | Join):
+        emits_pairs = isinstance(operation, Join) and not operation.asof
+        if emits_pairs or not set(operation.by) <= key:
+            by = ", ".join(operation.by)
+            return f"the step by {by} does not keep the order of rows, {_REMEDY}"
+    return ""
 
 
 def _repeats_key(step: Step, fold: Fold, key: set[str]) -> bool:

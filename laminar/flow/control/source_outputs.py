@@ -118,13 +118,13 @@ def _has_changes(source: SourceStage, stages: list[Stage]) -> bool:
     """Whether rows without event time reach a keyed sink, other than as plain totals."""
     times = {branch.name: branch.event_time for branch in source.outputs}
     untimed = {name for name, time in times.items() if time is None or time.processing}
-    first_steps = [
-        stage.reduction
-        for stage in stages
-        if stage.operator is not None and any(link.name in untimed for link in stage.inputs)
-    ]
-    needs_order = any(not isinstance(step, Aggregates) or step.is_ordered for step in first_steps)
-    return needs_order and any(isinstance(stage.reduction, Upsert) for stage in stages)
+    for stage in stages:
+        if any(link.name in untimed for link in stage.inputs):
+            if isinstance(stage.reduction, Upsert):
+                return True
+            if not isinstance(stage.reduction, Aggregates) or stage.reduction.is_ordered:
+                untimed.update(stage.output_links)
+    return False
 
 
 def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indirect"] | None:

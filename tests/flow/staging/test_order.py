@@ -12,6 +12,8 @@ import pytest
 
 from laminar import flow
 from laminar.flow.connectors.watching.backlog import HELD_BYTES_MAX
+from laminar.flow.control.source_outputs import outputs_by_source
+from laminar.flow.execution_plan import make_plan
 from tests.flow.staging.targets import add_file, on, run
 
 slow = pytest.mark.slow
@@ -99,9 +101,22 @@ def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
         rows.key_by("k").join(rows.key_by("k")).write(sink)
     rows.key_by("k").deduplicate().write(sink)
     rows.key_by("event").deduplicate().write(flow.delta("table", key="k", version="v"))
-    rows.key_by("key").aggregate(n="count").map(lambda it: it.rename_columns(["k", "n"])).write(
-        sink
-    )
+    totals = rows.key_by("k", "day", "item").aggregate(n="count")
+    with pytest.warns(UserWarning, match="the step by k, day, item does not keep the order"):
+        totals.map(lambda batch: batch.drop_columns("item")).write(sink)
+
+
+def test_only_a_source_whose_order_reaches_a_keyed_sink_is_read_in_order():
+    def is_read_in_order(*jobs):
+        (outputs,) = outputs_by_source(make_plan(flow.combine(*jobs))).values()
+        return outputs.has_changes
+
+    rows, sink = flow.read(flow.batches(iter)), flow.database("t.db", "t", key="k")
+    unique = rows.key_by("k").deduplicate()
+    assert is_read_in_order(unique.write(sink))
+    assert not is_read_in_order(unique.key_by("k").aggregate(n="count").write(sink))
+    timed = rows.event_time("time").write(sink)
+    assert not is_read_in_order(timed, unique.write(flow.parquet("out")))
 
 
 def test_rows_that_may_be_out_of_time_order_get_a_warning():
