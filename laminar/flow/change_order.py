@@ -18,6 +18,7 @@ from laminar.flow.steps import (
     Join,
     Operation,
     Step,
+    Union,
     emits_updates,
     origin_of,
 )
@@ -31,27 +32,19 @@ def is_in_order(step: Step, key: Sequence[str]) -> bool:
     return isinstance(fold, Fold) and _computes_rows(fold) and set(fold.by) <= set(key)
 
 
-def order_warnings(last: Step, changes: ChangeColumns) -> Iterator[str]:
+def order_warnings(step: Step, changes: ChangeColumns) -> Iterator[str]:
     """The reasons why the table may keep another change of a key than the expected one."""
-    key, seen, waiting = set(changes.key), set(), [last]
-    while waiting:
-        step = waiting.pop()
-        operation = step.operation
-        if isinstance(operation, Fold) and _repeats_key(step, operation, key):
-            yield (
-                "top() emits several rows per key: give it rank= and no ties=, and add the rank to "
-                "the sink's key"
-            )
-        if step in seen:
-            reason = f"a union merges two branches of one stream in no order, {_REMEDY}"
-        else:
-            reason = _why_unordered(operation, key)
-            if not _computes_rows(operation):
-                waiting += step.inputs[:1] if isinstance(operation, Join) else step.inputs
-        seen.add(step)
-        if reason and changes.version is None:
-            yield reason
-            return
+    operation, key = step.operation, set(changes.key)
+    if isinstance(operation, Fold) and _repeats_key(step, operation, key):
+        yield (
+            "top() emits several rows per key: give it rank= and no ties=, and add the rank to the "
+            "sink's key"
+        )
+    if changes.version is None and (reason := _why_unordered(step, key)):
+        yield reason
+    elif not _computes_rows(operation):
+        for before in step.inputs[:1] if isinstance(operation, Join) else step.inputs:
+            yield from order_warnings(before, changes)
 
 
 def _computes_rows(operation: Operation) -> bool:
@@ -59,18 +52,26 @@ def _computes_rows(operation: Operation) -> bool:
     return isinstance(operation, Fold) and not isinstance(operation.reduction, Deduplicate)
 
 
-def _why_unordered(operation: Operation, key: set[str]) -> str:
+def _why_unordered(step: Step, key: set[str]) -> str | None:
+    operation = step.operation
     if isinstance(operation, EventTime) and operation.lateness_us:
         return (
             "a sink with a key takes the rows of a split as they arrive, also within lateness: "
             f"pass version={operation.column!r} to keep the latest"
         )
+    if isinstance(operation, Union) and sum(map(len, map(_reads, step.inputs))) > len(_reads(step)):
+        return f"a union merges branches of one stream in no order, {_REMEDY}"
     if isinstance(operation, Fold | Join):
         emits_pairs = isinstance(operation, Join) and not operation.asof
         if emits_pairs or not set(operation.by) <= key:
             by = ", ".join(operation.by)
             return f"the step by {by} does not keep the order of rows, {_REMEDY}"
-    return ""
+    return None
+
+
+def _reads(step: Step) -> set[Step]:
+    """The steps that read the sources of ``step``."""
+    return {read for before in step.inputs for read in _reads(before)} or {step}
 
 
 def _repeats_key(step: Step, fold: Fold, key: set[str]) -> bool:

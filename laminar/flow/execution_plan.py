@@ -334,7 +334,9 @@ def _add_orders(plan: Plan) -> None:
             if fold.timer:
                 stage.order = Order(fold.time, 0, sorts=True)
             elif lateness.keys() >= set(names) and _depends_on_order(fold):
-                stage.order = Order(fold.time, min(lateness[name] for name in names))
+                needs_time = fold.reduction == steps.Upsert(has_version=False)
+                lateness_us = min(lateness[name] for name in names)
+                stage.order = Order(fold.time, lateness_us, needs_time=needs_time)
         orders |= dict.fromkeys(names, stage.order)
         if (emitted := _output_lateness(stage)) is not None:
             lateness |= dict.fromkeys(stage.output_links, emitted)

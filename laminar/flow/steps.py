@@ -135,6 +135,8 @@ class Deduplicate:
 class Upsert:
     """Passes the changes of each key on to a keyed sink, in order and on one worker."""
 
+    has_version: bool
+
 
 @dataclass(frozen=True, slots=True)
 class Ttl:

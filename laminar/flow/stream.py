@@ -120,7 +120,7 @@ class Stream:
                 warnings.warn(warning, stacklevel=2)
             time = None if is_in_order(self.step, changes.key) else self.time
             keyed = replace(self, time=time).key_by(*changes.key)
-            rows = keyed._fold(steps.Upsert(), name and f"to {name}")
+            rows = keyed._fold(steps.Upsert(changes.version is not None), name and f"to {name}")
         return Job(Step(steps.Write(sink, name), (rows.step,)))
 
     def _timed(self, time: steps.EventTime) -> Stream:

@@ -18,6 +18,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from laminar.errors import ConfigError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import Ints, integers, joined
 from laminar.flow.operators.times import (
@@ -52,6 +53,8 @@ class Order:
     """The distance from the watermark to the frontier."""
     sorts: bool = False
     """Whether a row's position is its own timestamp, so that it waits for the watermark."""
+    needs_time: bool = False
+    """Whether to refuse rows without the column, whose positions are only approximate."""
 
     def times(self, batch: pa.RecordBatch) -> Ints | None:
         """The event time of each row, unless a function has dropped the column."""
@@ -68,6 +71,12 @@ class Order:
         ``ordered`` says whether the rows are in the order of their source.
         """
         positions = self.times(batch)
+        if positions is None and self.needs_time and batch.num_rows:
+            raise ConfigError(
+                f"a sink with a key orders its rows by the timestamps in {self.time!r}, which a "
+                "function has dropped: keep that column, pass version= to the sink, or write the "
+                "stream from before event_time()"
+            )
         if positions is None:
             positions = np.full(batch.num_rows, before)
         else:

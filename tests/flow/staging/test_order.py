@@ -11,6 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import flow
+from laminar.errors import ConfigError
 from laminar.flow.connectors.watching.backlog import HELD_BYTES_MAX
 from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.execution_plan import make_plan
@@ -104,6 +105,26 @@ def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
     totals = rows.key_by("k", "day", "item").aggregate(n="count")
     with pytest.warns(UserWarning, match="the step by k, day, item does not keep the order"):
         totals.map(lambda batch: batch.drop_columns("item")).write(sink)
+
+
+def test_a_union_of_the_results_of_one_stream_gets_a_warning():
+    rows, sink = flow.read(flow.batches(iter)), flow.delta("table", key="k")
+    counts = rows.key_by("k").aggregate(n="count")
+    with pytest.warns(UserWarning, match="a union merges branches"):
+        counts.union(rows.filter(IS_ODD).key_by("k").aggregate(n="count")).write(sink)
+    counts.union(flow.read(flow.batches(iter))).write(sink)
+    rows.union(rows).key_by("k").aggregate(n="count").write(sink)
+
+
+def test_changes_that_have_lost_their_event_time_need_a_version():
+    timed = flow.read(flow.batches(iter)).event_time("time")
+    rows = timed.map(lambda batch: batch.drop_columns("time"))
+    changes = {"k": [1], "v": [2], "time": pa.array([0], pa.timestamp("s"))}
+    with pytest.raises(ConfigError, match="'time', which a function has dropped"):
+        flow.JobTester(rows.write(flow.delta("table", key="k"))).send(changes)
+    tester = flow.JobTester(rows.write(flow.delta("table", key="k", version="v")))
+    tester.send(changes)
+    assert tester.output().to_pylist() == [{"k": 1, "v": 2}]
 
 
 def test_only_a_source_whose_order_reaches_a_keyed_sink_is_read_in_order():
