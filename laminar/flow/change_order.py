@@ -17,6 +17,7 @@ from laminar.flow.steps import (
     Fold,
     Join,
     Operation,
+    Read,
     Step,
     Union,
     emits_updates,
@@ -59,8 +60,10 @@ def _why_unordered(step: Step, key: set[str]) -> str | None:
             "a sink with a key takes the rows of a split as they arrive, also within lateness: "
             f"pass version={operation.column!r} to keep the latest"
         )
-    if isinstance(operation, Union) and sum(map(len, map(_reads, step.inputs))) > len(_reads(step)):
-        return f"a union merges branches of one stream in no order, {_REMEDY}"
+    if isinstance(operation, Union):
+        sources = [source for branch in step.inputs for source in _sources(branch)]
+        if len(set(sources)) < len(sources):
+            return f"a union merges branches of one stream in no order, {_REMEDY}"
     if isinstance(operation, Fold | Join):
         emits_pairs = isinstance(operation, Join) and not operation.asof
         if emits_pairs or not set(operation.by) <= key:
@@ -69,9 +72,11 @@ def _why_unordered(step: Step, key: set[str]) -> str | None:
     return None
 
 
-def _reads(step: Step) -> set[Step]:
-    """The steps that read the sources of ``step``."""
-    return {read for before in step.inputs for read in _reads(before)} or {step}
+def _sources(step: Step) -> set[int]:
+    """The identities of the sources whose rows reach ``step``."""
+    if isinstance(step.operation, Read):
+        return {id(step.operation.source)}
+    return {source for before in step.inputs for source in _sources(before)}
 
 
 def _repeats_key(step: Step, fold: Fold, key: set[str]) -> bool:

@@ -112,7 +112,10 @@ def test_a_union_of_the_results_of_one_stream_gets_a_warning():
     counts = rows.key_by("k").aggregate(n="count")
     with pytest.warns(UserWarning, match="a union merges branches"):
         counts.union(rows.filter(IS_ODD).key_by("k").aggregate(n="count")).write(sink)
-    counts.union(flow.read(flow.batches(iter))).write(sink)
+    source = flow.batches(iter)
+    with pytest.warns(UserWarning, match="a union merges branches"):
+        flow.read(source).union(flow.read(source)).write(sink)
+    counts.union(flow.read(source)).write(sink)
     rows.union(rows).key_by("k").aggregate(n="count").write(sink)
 
 
