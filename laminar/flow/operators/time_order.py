@@ -74,8 +74,8 @@ class Order:
         if positions is None and self.needs_time and batch.num_rows:
             raise ConfigError(
                 f"a sink with a key orders its rows by the timestamps in {self.time!r}, which a "
-                "function has dropped or cast: keep that column, pass version= to the sink, or write the "
-                "stream from before event_time()"
+                "function has dropped or cast: keep that column, pass version= to the sink, or "
+                "write the stream from before event_time()"
             )
         if positions is None:
             positions = np.full(batch.num_rows, before)
