@@ -18,7 +18,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, InputError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import Ints, integers, joined
 from laminar.flow.operators.times import (
@@ -54,7 +54,7 @@ class Order:
     sorts: bool = False
     """Whether a row's position is its own timestamp, so that it waits for the watermark."""
     needs_time: bool = False
-    """Whether to refuse rows without the column, whose positions are only approximate."""
+    """Whether to refuse rows without a timestamp, whose positions are only approximate."""
 
     def times(self, batch: pa.RecordBatch) -> Ints | None:
         """The event time of each row, unless a function has dropped the column."""
@@ -71,12 +71,8 @@ class Order:
         ``ordered`` says whether the rows are in the order of their source.
         """
         positions = self.times(batch)
-        if positions is None and self.needs_time and batch.num_rows:
-            raise ConfigError(
-                f"a sink with a key orders its rows by the timestamps in {self.time!r}, which a "
-                "function has dropped or cast: keep that column, pass version= to the sink, or "
-                "write the stream from before event_time()"
-            )
+        if self.needs_time and batch.num_rows:
+            self._require_times(positions)
         if positions is None:
             positions = np.full(batch.num_rows, before)
         else:
@@ -88,6 +84,18 @@ class Order:
             if not self.sorts:
                 positions = np.minimum(positions, after)
         return batch.append_column(POSITION, array_of(positions))
+
+    def _require_times(self, times: Ints | None) -> None:
+        rule = f"a sink with a key orders its rows by the timestamps in {self.time!r}"
+        remedies = "pass version= to the sink, or write the stream from before event_time()"
+        if times is None:
+            raise ConfigError(
+                f"{rule}, which a function has dropped or cast: keep that column, {remedies}"
+            )
+        if times.min() == BEGIN_OF_TIME:
+            raise InputError(
+                f"{rule}, which has a null: fill the nulls before event_time(), {remedies}"
+            )
 
 
 class InTimeOrder(Operator):
@@ -128,8 +136,10 @@ class InTimeOrder(Operator):
         positions, times = integers(batch[POSITION]), self._order.times(batch)
         due = positions
         if times is not None and not self._order.sorts:
-            # A row is not held behind the watermark, where it would be late.
+            # A row is not held behind the watermark, where it would be late. A row without a
+            # timestamp keeps its place.
             due = np.minimum(positions, shifted(times, self._order.lateness_us))
+            due = np.where(times == BEGIN_OF_TIME, positions, due)
         self._held.add(batch.append_column(DUE, timestamps(due)))
         if not batch.num_rows:
             return self._operator.process(side, batch.drop_columns([POSITION]))

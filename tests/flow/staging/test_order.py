@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import flow
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.watching.backlog import HELD_BYTES_MAX
 from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.execution_plan import make_plan
@@ -182,3 +182,29 @@ def test_the_splits_of_a_stream_with_event_time_are_merged(seed, is_deduplicated
     tester.finish()
     by_key = sorted(tester.output().to_pylist(), key=lambda row: row["k"])
     assert by_key == sorted(rows, key=lambda row: row["k"])
+
+
+def test_a_change_whose_event_time_is_null_needs_a_version():
+    rows = flow.read(flow.batches(iter)).event_time("time")
+    changes = {"k": [1, 1], "v": [1, 2], "time": pa.array([0, None], pa.timestamp("s"))}
+    with pytest.raises(InputError, match="'time', which has a null"):
+        flow.JobTester(rows.write(flow.delta("table", key="k"))).send(changes)
+    tester = flow.JobTester(rows.write(flow.delta("table", key="k", version="v")))
+    tester.send(changes)
+    tester.finish()
+    assert tester.output()["v"].to_pylist()[-1] == 2
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_row_without_an_event_time_does_not_overtake_the_rows_of_its_split(seed):
+    rng = np.random.default_rng(seed)
+    numbers = np.arange(40)
+    times = pa.array(numbers, pa.timestamp("s"), mask=(numbers > 0) & (rng.random(40) < 0.3))
+    rows = pa.table({"k": rng.integers(8, size=40), "n": numbers, "time": times})
+    first_rows = flow.read(flow.batches(iter)).event_time("time").key_by("k").deduplicate()
+    tester = flow.JobTester(first_rows.write(flow.parquet("out")), workers=2, splits=2)
+    tester.send(rows, split=1)
+    tester.send(rows[:1], split=0)  # the later rows of split 1 still wait for this split
+    tester.finish()
+    expected = {row["k"]: row["n"] for row in reversed(rows.to_pylist())}
+    assert {row["k"]: row["n"] for row in tester.output().to_pylist()} == expected
