@@ -143,7 +143,7 @@ class InTimeOrder(Operator):
         self._held.add(batch.append_column(DUE, timestamps(due)))
         if not batch.num_rows:
             return self._operator.process(side, batch.drop_columns([POSITION]))
-        self._warn(positions, timed=times is not None)
+        self._warn(positions, times)
         return self.release() if self.stalled or positions.max() <= self._frontier else ()
 
     def release(self) -> Batches:
@@ -176,14 +176,21 @@ class InTimeOrder(Operator):
     def _frontier(self) -> int:
         return later(self.watermark, self._order.lateness_us)
 
-    def _warn(self, positions: Ints, *, timed: bool) -> None:
+    def _warn(self, positions: Ints, times: Ints | None) -> None:
         if self._warned:
             return
-        if self._order.sorts and not timed:
+        if self._order.sorts and times is None:
             self._warned = True
             _log.warning(
                 "the rows of a fold with a timer lack the event-time column %r, so they can move "
                 "a timer that was due before them: keep that column",
+                self._order.time,
+            )
+        elif times is not None and times.min() == BEGIN_OF_TIME:
+            self._warned = True
+            _log.warning(
+                "some rows have a null in the event-time column %r, so a deduplicate, fold or ttl "
+                "may see them out of order: fill the nulls before event_time()",
                 self._order.time,
             )
         elif self._released_early_to is not None and positions.min() < self._released_early_to:

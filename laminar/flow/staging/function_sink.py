@@ -80,7 +80,9 @@ def _with_text(rows: pa.RecordBatch, name: str) -> pa.RecordBatch:
 def _is_plain_function(function: object) -> bool:
     """Calling a coroutine or generator function would run none of its code."""
     lazy = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    return callable(function) and not any(is_lazy(function) for is_lazy in lazy)
+    if not callable(function):
+        return False
+    return not any(is_lazy(function) or is_lazy(type(function).__call__) for is_lazy in lazy)
 
 
 def for_each_batch(function: Callable[[pa.Table, int], object]) -> Sink:

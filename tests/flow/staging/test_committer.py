@@ -225,7 +225,12 @@ def generator(rows, batch_id):
     yield rows, batch_id
 
 
-@pytest.mark.parametrize("function", [None, coroutine, generator])
+class AsyncWriter:
+    async def __call__(self, rows, batch_id):
+        return rows, batch_id
+
+
+@pytest.mark.parametrize("function", [None, coroutine, generator, AsyncWriter()])
 def test_a_function_that_a_call_would_not_run_is_refused(function):
     with pytest.raises(ConfigError, match="takes a plain function"):
         flow.for_each_batch(function)

@@ -315,11 +315,19 @@ def test_a_key_can_take_the_unique_value_of_a_deleted_one(target, staging):
             Decimal(10**17),
             "other numbers",
         ),
-        (
-            "sqlite",
-            "TABLE t AS SELECT 1 k, '2025-01-02T08:00:00' v, '' s",
-            NOON,
-            "rewrite the column",
+        ("sqlite", "TABLE t (k INT PRIMARY KEY, v REAL, s TEXT)", 1, "would round"),
+        *(
+            (
+                "sqlite",
+                f"TABLE t AS SELECT 1 k, {first} v, '' s UNION ALL SELECT 2, {second}, ''",
+                value,
+                "rewrite the column",
+            )
+            for first, second, value in [
+                ("NULL", "'2025-01-02T08:00:00'", NOON),
+                ("'2025-01-02 08:00:00.000000'", "1735804800", NOON),
+                ("1", "''", 5),
+            ]
         ),
         *(
             pytest.param(

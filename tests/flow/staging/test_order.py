@@ -196,7 +196,7 @@ def test_a_change_whose_event_time_is_null_needs_a_version():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_row_without_an_event_time_does_not_overtake_the_rows_of_its_split(seed):
+def test_a_row_without_an_event_time_does_not_overtake_the_rows_of_its_split(seed, caplog):
     rng = np.random.default_rng(seed)
     numbers = np.arange(40)
     times = pa.array(numbers, pa.timestamp("s"), mask=(numbers > 0) & (rng.random(40) < 0.3))
@@ -208,3 +208,4 @@ def test_a_row_without_an_event_time_does_not_overtake_the_rows_of_its_split(see
     tester.finish()
     expected = {row["k"]: row["n"] for row in reversed(rows.to_pylist())}
     assert {row["k"]: row["n"] for row in tester.output().to_pylist()} == expected
+    assert "a null in the event-time column 'time'" in caplog.text

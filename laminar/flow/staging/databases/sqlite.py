@@ -98,22 +98,28 @@ class SqliteTable(SqlTable):
                 )
             if self.changes and field.name == self.changes.version:
                 is_number = kind in ("integer", "float")
-                if kind == "decimal" or (is_number and re.search("CHAR|CLOB|TEXT", declared)):
+                is_rounded = kind == "integer" and re.search("REAL|FLOA|DOUB", declared)
+                is_text_column = re.search("CHAR|CLOB|TEXT", declared)
+                if kind == "decimal" or is_rounded or (is_number and is_text_column):
                     raise self._unordered_version(self.changes)
+                if is_number:
+                    self._check_values(connection, field, "typeof({}) IN ('text', 'blob')", 1)
             if self.changes and field.name in self.changes.required and kind in _TIMES:
-                self._check_format(connection, field)
+                (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
+                pattern = re.sub(r"\d", "[0-9]", example)  # times are compared as text
+                self._check_values(connection, field, f"{{}} NOT GLOB '{pattern}'", example)
 
-    def _check_format(self, connection: Connection, field: pa.Field[Any]) -> None:
-        """Times are compared as text. Any rows of another program are probably the first."""
-        (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
-        query = f"SELECT {listed([field.name])} FROM {self._table} LIMIT 1"
-        form_of = partial(re.sub, r"\d", "0")
+    def _check_values(
+        self, connection: Connection, field: pa.Field[Any], is_other: str, example: object
+    ) -> None:
+        """Refuse a stored value that meets the condition ``is_other``. Any row may have one."""
+        name = listed([field.name])
+        query = f"SELECT {name} FROM {self._table} WHERE {is_other.format(name)} LIMIT 1"
         for (stored,) in connection.execute(query).fetchall():
-            if stored is not None and form_of(str(stored)) != form_of(example):
-                raise OutputError(
-                    f"column {field.name!r} of {self} has {stored!r}, which SQLite cannot compare "
-                    f"with the stream's values: rewrite the column in the form {example!r}"
-                )
+            raise OutputError(
+                f"column {field.name!r} of {self} has {stored!r}, which SQLite cannot compare "
+                f"with the stream's values: rewrite the column in the form {example!r}"
+            )
 
     def _writers(
         self, connection: Connection, columns: Sequence[str], types: Types
