@@ -399,3 +399,11 @@ def test_a_lasting_conflict_is_rejected(target, staging):
     target.execute("CREATE TABLE t (k INT PRIMARY KEY, v TEXT UNIQUE)")
     with pytest.raises(OutputError, match=r"(?i)row with k=3: .*unique"):
         staging(key="k").write(k=[1, 2, 3], v=["a", "b", "a"])
+
+
+@on("sqlite")
+def test_a_key_whose_timestamps_gain_a_zone_is_refused(target, staging):
+    batches = [pa.record_batch({"k": [key]}) for key in (NOON, NOON.replace(tzinfo=UTC))]
+    with pytest.raises(OutputError, match=r"column 'k' .* changes its type"):
+        staging(key="k").prepare(batches)
+    assert target.rows() == []

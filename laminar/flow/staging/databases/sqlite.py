@@ -53,6 +53,8 @@ class SqliteTable(SqlTable):
         super().__init__(names, changes)
         self._name = self._name.encode().lower().decode()  # SQLite ignores the case of ASCII
         self.path = path
+        self._forms: dict[str, object] = {}
+        """An example value for each column whose stored values have been scanned."""
 
     def __str__(self) -> str:
         return f"the table {self._name!r} in {self.path}"
@@ -113,6 +115,13 @@ class SqliteTable(SqlTable):
         self, connection: Connection, field: pa.Field[Any], is_other: str, example: object
     ) -> None:
         """Refuse a stored value that meets the condition ``is_other``. Any row may have one."""
+        if field.name in self._forms:
+            if self._forms[field.name] != example:
+                raise OutputError(
+                    f"column {field.name!r} of the rows for {self} changes its type to "
+                    f"{field.type}, which SQLite cannot compare: cast it to one type"
+                )
+            return
         name = listed([field.name])
         query = f"SELECT {name} FROM {self._table} WHERE {is_other.format(name)} LIMIT 1"
         for (stored,) in connection.execute(query).fetchall():
@@ -120,6 +129,7 @@ class SqliteTable(SqlTable):
                 f"column {field.name!r} of {self} has {stored!r}, which SQLite cannot compare "
                 f"with the stream's values: rewrite the column in the form {example!r}"
             )
+        self._forms[field.name] = example
 
     def _writers(
         self, connection: Connection, columns: Sequence[str], types: Types
