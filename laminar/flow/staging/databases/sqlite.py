@@ -17,7 +17,15 @@ import pyarrow.compute as pc
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.staging.changes import ChangeColumns
-from laminar.flow.staging.databases.table import Connection, SqlTable, T, Types, Write, listed
+from laminar.flow.staging.databases.table import (
+    Connection,
+    SqlTable,
+    T,
+    Types,
+    Write,
+    listed,
+    quoted,
+)
 from laminar.flow.staging.databases.values import kind_of, portable
 from laminar.flow.staging.rejections import ConflictError, RowError, converting
 from laminar.flow.staging.sink import Commit
@@ -105,16 +113,13 @@ class SqliteTable(SqlTable):
                 if kind == "decimal" or is_rounded or (is_number and is_text_column):
                     raise self._unordered_version(self.changes)
                 if is_number:
-                    self._check_values(connection, field, "typeof({}) IN ('text', 'blob')", 1)
+                    self._check_values(connection, field)
             if self.changes and field.name in self.changes.required and kind in _TIMES:
-                (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
-                pattern = re.sub(r"\d", "[0-9]", example)  # times are compared as text
-                self._check_values(connection, field, f"{{}} NOT GLOB '{pattern}'", example)
+                self._check_values(connection, field)
 
-    def _check_values(
-        self, connection: Connection, field: pa.Field[Any], is_other: str, example: object
-    ) -> None:
-        """Refuse a stored value that meets the condition ``is_other``. Any row may have one."""
+    def _check_values(self, connection: Connection, field: pa.Field[Any]) -> None:
+        """Refuse a stored value that does not compare with the numbers or times in ``field``."""
+        example, has_other_form = _form_of(field)
         if field.name in self._forms:
             if self._forms[field.name] != example:
                 raise OutputError(
@@ -122,8 +127,7 @@ class SqliteTable(SqlTable):
                     f"{field.type}, which SQLite cannot compare: cast it to one type"
                 )
             return
-        name = listed([field.name])
-        query = f"SELECT {name} FROM {self._table} WHERE {is_other.format(name)} LIMIT 1"
+        query = f"SELECT {quoted(field.name)} FROM {self._table} WHERE {has_other_form} LIMIT 1"
         for (stored,) in connection.execute(query).fetchall():
             raise OutputError(
                 f"column {field.name!r} of {self} has {stored!r}, which SQLite cannot compare "
@@ -155,6 +159,16 @@ class SqliteTable(SqlTable):
         # The statement is valid, so a plain error is that of a function, as in an index.
         is_of_row = isinstance(error, sqlite3.IntegrityError | sqlite3.DataError)
         return RowError(str(error)) if is_of_row or code == sqlite3.SQLITE_ERROR else None
+
+
+def _form_of(field: pa.Field[Any]) -> tuple[object, str]:
+    """An example of a stored number or time, and the SQL condition for a value of another form."""
+    name = quoted(field.name)
+    if kind_of(field) not in _TIMES:
+        return 1, f"typeof({name}) IN ('text', 'blob')"
+    (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
+    pattern = re.sub(r"\d", "[0-9]", example)  # times are compared as text
+    return example, f"{name} NOT GLOB '{pattern}'"
 
 
 def _execute(connection: Connection, statement: str, rows: pa.RecordBatch) -> None:
