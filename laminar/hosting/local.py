@@ -9,9 +9,10 @@ from __future__ import annotations
 import logging
 import os
 import signal
+import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self, TypeAlias
@@ -25,7 +26,7 @@ from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.arrow_build import has_jemalloc
 from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
-from laminar.hosting.piped_process import SpawnedProcess, open_pipes
+from laminar.hosting.piped_process import PipedProcess, open_pipes
 from laminar.net.address import reaches_beyond_loopback
 
 DRAIN_TIMEOUT_S: Final = 0.5
@@ -64,6 +65,7 @@ class LocalHost:
         self.workers = workers
         self.on_warning: Callable[[str], None] = _log.warning
         self.network = WorkerNetwork(new_key(), listen, replace(options, encryption=encryption))
+        self._preloaded: list[tuple[list[str], PipedProcess]] = []
 
     async def __aenter__(self) -> Self:
         return self
@@ -72,7 +74,29 @@ class LocalHost:
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
         """See :class:`~laminar.hosting.host.Host`."""
+        for entry in self._preloaded:
+            command, process = entry
+            if command == [module, *arguments]:
+                self._preloaded.remove(entry)
+                return ChildProcess(name, await _with_network(process, self.network))
         return ChildProcess(name, await start(module, arguments, self.network))
+
+    @contextmanager
+    def preloading(
+        self, module: str, arguments: Sequence[str] = (), count: int = 1
+    ) -> Iterator[None]:
+        """Start interpreters that import ``module`` while the caller prepares its job.
+
+        An interpreter has no network settings and no work until :meth:`start` is called with the
+        same arguments, and makes it a worker. Leaving the block kills the unused ones.
+        """
+        try:
+            for _ in range(count):
+                self._preloaded.append(([module, *arguments], _spawn(module, arguments)))
+            yield
+        finally:
+            while self._preloaded:
+                self._preloaded.pop()[1].discard()
 
 
 class ChildProcess(WorkerProcess):
@@ -129,23 +153,32 @@ async def start(
     Raises :class:`~laminar.errors.WorkerError`.
     """
     has_folder = bool(folder) and await anyio.Path(folder).is_dir()
+    return await _with_network(_spawn(module, arguments, folder if has_folder else None), network)
+
+
+def _spawn(module: str, arguments: Sequence[str], folder: str | None = None) -> PipedProcess:
     try:
         with open_pipes() as (pipes, (stdin, stdout, stderr)):
-            started = await anyio.open_process(
+            started = subprocess.Popen(
                 [sys.executable, "-P", "-m", module, *arguments],
                 stdin=stdin,
                 stdout=stdout,
                 stderr=stderr,
                 env=environment(),
-                cwd=folder if has_folder else None,
+                cwd=folder,
                 start_new_session=True,
             )
     except OSError as error:
         raise WorkerError(f"cannot start a worker process: {error.strerror}") from error
+    started.returncode = 0  # or the subprocess module would collect the real code
+    return PipedProcess(started.pid, pipes)
+
+
+async def _with_network(process: PipedProcess, network: WorkerNetwork) -> PipedProcess:
     # A child that has already exited is reported like any other exit.
     with anyio.CancelScope(shield=True), suppress(anyio.BrokenResourceError):
-        await pipes.stdin.send(network.encode())
-    return SpawnedProcess(started, pipes)
+        await process.stdin.send(network.encode())
+    return process
 
 
 async def follow(process: Process, on_stdout: Piecewise, on_stderr: Piecewise) -> int:
@@ -161,7 +194,6 @@ def kill(process: Process) -> None:
     """Kill a child if it still runs, and the processes that the user's code has started in it."""
     if process.returncode is None:
         with suppress(ProcessLookupError):  # it has just exited
-            # Not process.kill(): it may collect the exit code that asyncio waits for.
             os.kill(process.pid, signal.SIGKILL)
         with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
             os.killpg(process.pid, signal.SIGKILL)

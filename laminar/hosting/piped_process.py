@@ -12,12 +12,15 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from io import FileIO
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import anyio
 from anyio.abc import ByteReceiveStream, ByteSendStream, Process
 
 from laminar.support.forks import no_fork, open_private
+
+POLL_INTERVAL_S: Final = 0.02
+UNKNOWN_EXIT_CODE: Final = 255
 
 
 class Pipe(ByteReceiveStream, ByteSendStream):
@@ -53,8 +56,12 @@ class Pipe(ByteReceiveStream, ByteSendStream):
     async def aclose(self) -> None:
         if not self._file.closed:
             anyio.notify_closing(self._file.fileno())
-            with no_fork():
-                self._file.close()
+            self.close()
+
+    def close(self) -> None:
+        """Close a pipe for which no task waits."""
+        with no_fork():
+            self._file.close()
 
 
 class Pipes(NamedTuple):
@@ -84,15 +91,20 @@ def open_pipes() -> Iterator[tuple[Pipes, list[int]]]:
 
 
 class PipedProcess(Process):
-    """The streams of a child. A subclass knows how it was started, and how to wait for it."""
+    """A child whose exit code only this object collects. It can be created outside of a loop."""
 
     def __init__(self, pid: int, pipes: Pipes) -> None:
         self._pid = pid
         self._pipes = pipes
+        self._code: int | None = None
 
     @property
     def pid(self) -> int:
         return self._pid
+
+    @property
+    def returncode(self) -> int | None:
+        return self._collect(os.WNOHANG)
 
     @property
     def stdin(self) -> Pipe:
@@ -116,26 +128,36 @@ class PipedProcess(Process):
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
 
+    async def wait(self) -> int:
+        while (code := self.returncode) is None:
+            try:
+                descriptor = os.pidfd_open(self._pid)  # one each: several tasks may wait
+            except (AttributeError, OSError):  # macOS, an old kernel, or no free descriptor
+                await anyio.sleep(POLL_INTERVAL_S)
+                continue
+            try:
+                await anyio.wait_readable(descriptor)
+            finally:
+                os.close(descriptor)
+        return code
+
     async def aclose(self) -> None:
         for pipe in self._pipes:
             await pipe.aclose()
         await self.wait()
 
+    def discard(self) -> None:
+        """Kill a child that no event loop has used, and wait until it has exited."""
+        self.kill()
+        for pipe in self._pipes:
+            pipe.close()
+        self._collect(0)
 
-class SpawnedProcess(PipedProcess):
-    """A child that AnyIO has started."""
-
-    def __init__(self, process: Process, pipes: Pipes) -> None:
-        super().__init__(process.pid, pipes)
-        self._process = process
-
-    @property
-    def returncode(self) -> int | None:
-        return self._process.returncode
-
-    async def wait(self) -> int:
-        return await self._process.wait()
-
-    async def aclose(self) -> None:
-        await super().aclose()
-        await self._process.aclose()
+    def _collect(self, wait_flags: int) -> int | None:
+        if self._code is None:
+            try:
+                has_exited, status = os.waitpid(self._pid, wait_flags)
+                self._code = os.waitstatus_to_exitcode(status) if has_exited else None
+            except ChildProcessError:  # the program ignores SIGCHLD, or has collected the code
+                self._code = UNKNOWN_EXIT_CODE
+        return self._code

@@ -23,7 +23,7 @@ import anyio
 
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.hosting.local import ChildProcess, LocalHost, library_settings
-from laminar.hosting.piped_process import PipedProcess, Pipes, open_pipes
+from laminar.hosting.piped_process import PipedProcess, open_pipes
 
 FILES_PER_WORKER: Final = 4
 FILES_SPARE: Final = 64
@@ -43,7 +43,7 @@ class PreforkHost(LocalHost):
         """
         super().__init__(workers, options)
         self._module = module
-        self._idle: list[_Forked] = []
+        self._idle: list[PipedProcess] = []
         if not can_fork(workers):
             return
         os.environ.update({**library_settings(), **os.environ})
@@ -62,7 +62,7 @@ class PreforkHost(LocalHost):
 
     async def __aexit__(self, *_: object) -> None:
         while self._idle:
-            await ChildProcess("idle worker", self._idle.pop()).aclose()
+            self._idle.pop().discard()
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
         """See :class:`~laminar.hosting.host.Host`."""
@@ -93,13 +93,13 @@ def _is_single_threaded() -> bool:
     return os.path.isdir("/proc/self/task") and len(os.listdir("/proc/self/task")) == 1
 
 
-def _fork(main: Callable[[], None], mask: Iterable[int]) -> _Forked:
+def _fork(main: Callable[[], None], mask: Iterable[int]) -> PipedProcess:
     with open_pipes() as (pipes, streams):
         gc.freeze()  # a collection would copy every page that holds an object
         pid = os.fork()
         if not pid:
             _run_child(main, streams, mask)
-    return _Forked(pid, pipes)
+    return PipedProcess(pid, pipes)
 
 
 def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[int]) -> NoReturn:
@@ -125,27 +125,3 @@ def _run_child(main: Callable[[], None], streams: Sequence[int], mask: Iterable[
         traceback.print_exc()
     finally:
         os._exit(1)
-
-
-class _Forked(PipedProcess):
-    """A forked child."""
-
-    def __init__(self, pid: int, pipes: Pipes) -> None:
-        super().__init__(pid, pipes)
-        self._code: int | None = None
-
-    @property
-    def returncode(self) -> int | None:
-        if self._code is None:
-            ended, status = os.waitpid(self._pid, os.WNOHANG)
-            self._code = os.waitstatus_to_exitcode(status) if ended else None
-        return self._code
-
-    async def wait(self) -> int:
-        while (code := self.returncode) is None:
-            descriptor = os.pidfd_open(self._pid)  # one each: several tasks may wait
-            try:
-                await anyio.wait_readable(descriptor)
-            finally:
-                os.close(descriptor)
-        return code
