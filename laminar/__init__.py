@@ -45,23 +45,13 @@ Package layout; each layer imports only from the layers below it::
 The names in ``__init__.pyi`` load lazily, which keeps ``import laminar`` fast.
 """
 
-from __future__ import annotations
-
 import sys
-from importlib import import_module
+
+from laminar.support.lazy_exports import export_lazily
 
 __version__ = "0.7.0"
 
-
-def _modules_by_name() -> dict[str, str]:
-    """The module of each public name."""
-    stub = __loader__.get_data(f"{__file__}i").decode()
-    imports = (line.split() for line in stub.splitlines() if line.startswith("from "))
-    return {name: module for _, module, _, name, *_ in imports}
-
-
-_MODULES = _modules_by_name()
-__all__ = list(_MODULES)
+_load = export_lazily(globals())
 _DEPRECATED = {
     "NoCreditError": "use Backpressure",
     "SchemaChanged": "compare batch.schema; it is delivered only with schema_change='announce'",
@@ -70,17 +60,9 @@ _DEPRECATED = {
 
 
 def __getattr__(name: str) -> object:
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     # importlib resolves the names of `import *` itself, whether or not the program uses them.
     if name in _DEPRECATED and not sys._getframe(1).f_locals.get("recursive"):
-        import_module("laminar.support.deprecation").deprecated(
-            f"laminar.{name}", _DEPRECATED[name]
-        )
-    value: object = getattr(import_module(_MODULES[name]), name)
-    globals()[name] = value
-    return value
+        from laminar.support.deprecation import deprecated
 
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+        deprecated(f"laminar.{name}", _DEPRECATED[name])
+    return _load(name)

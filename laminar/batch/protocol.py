@@ -11,7 +11,7 @@
                       Copied, for each CopyOutput
 
 Both directions are pickled. The driver unpickles only Laminar's own values, so that a worker cannot
-make it run code.
+make it run code. The messages are structs because a data class takes a millisecond to define.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ from enum import EnumType
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeAlias
 
+from msgspec import Struct
+
 from laminar import errors
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.batch.exchange.shares import Portion, Share
@@ -39,8 +41,6 @@ from laminar.hosting.pipes import encode_frame, read_frame
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.stored.client import StoreFolder
 from laminar.support.task_times import TaskTimes
-
-WORKER_MODULE: Final = "laminar.batch"
 
 EXIT_COMMAND: Final = encode_frame(b"")
 """Makes a worker exit after the commands that were queued before."""
@@ -63,8 +63,7 @@ class Output:
     """A result for the job's program, made of built-in types and Laminar's data classes."""
 
 
-@dataclass(frozen=True, slots=True)
-class CallResult:
+class CallResult(Struct, frozen=True):
     """The durable result of one call of a task that makes several."""
 
     value: Any
@@ -72,8 +71,7 @@ class CallResult:
     """The digests of the task's inputs. An attempt that reads other rows cannot use it."""
 
 
-@dataclass(frozen=True, slots=True)
-class RunningCall:
+class RunningCall(Struct, frozen=True):
     """A call of the user's code that has not returned."""
 
     partition: int | None
@@ -83,8 +81,7 @@ class RunningCall:
     stack: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Peers:
+class Peers(Struct, frozen=True):
     """The addresses of workers that have arrived, by node id; None for those that are gone."""
 
     addresses: Mapping[str, str | None]
@@ -110,8 +107,7 @@ class JobSettings:
     """A worker whose resident memory exceeds this size reports even its short calls."""
 
 
-@dataclass(frozen=True, slots=True)
-class BeginJob:
+class BeginJob(Struct, frozen=True):
     """The messages up to :class:`EndJob` belong to this job."""
 
     job: int
@@ -120,8 +116,7 @@ class BeginJob:
     """The driver's working directory."""
 
 
-@dataclass(frozen=True, slots=True)
-class DefineStage:
+class DefineStage(Struct, frozen=True):
     """Gives a worker the :class:`~laminar.batch.worker.attempt.Work` that a stage's tasks run."""
 
     stage: int
@@ -134,8 +129,7 @@ class DefineStage:
     """Whether ``work`` is :class:`~laminar.batch.worker.attempt.Prefetching`."""
 
 
-@dataclass(frozen=True, slots=True)
-class DefinePlan:
+class DefinePlan(Struct, frozen=True):
     """Data that some tasks of a stage share. Only the workers that run one of them get it."""
 
     stage: int
@@ -143,8 +137,7 @@ class DefinePlan:
     plan: Any
 
 
-@dataclass(frozen=True, slots=True)
-class Inputs:
+class Inputs(Struct, frozen=True):
     """The outputs that tasks read for ``source``, until another such message replaces them."""
 
     source: Input
@@ -155,8 +148,7 @@ class Inputs:
     """A digest of the rows; unchanged when outputs move, or are recomputed with the same rows."""
 
 
-@dataclass(frozen=True, slots=True)
-class RunTask:
+class RunTask(Struct, frozen=True):
     """Start an attempt of a task, and pass ``argument`` to the stage's work."""
 
     attempt: int
@@ -169,42 +161,36 @@ class RunTask:
     """The results of earlier attempts, by partition."""
 
 
-@dataclass(frozen=True, slots=True)
-class CancelTask:
+class CancelTask(Struct, frozen=True):
     """Stop an attempt. The worker still answers with :class:`Finished` or :class:`Failed`."""
 
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
-class CopyOutput:
+class CopyOutput(Struct, frozen=True):
     """Fetch an output of another worker, and keep it."""
 
     copy: int
     output: ShuffleOutput
 
 
-@dataclass(frozen=True, slots=True)
-class DropOutput:
+class DropOutput(Struct, frozen=True):
     """Free an output."""
 
     output: ShuffleOutput
 
 
-@dataclass(frozen=True, slots=True)
-class EndJob:
+class EndJob(Struct, frozen=True):
     """Cancel the job's attempts, free its outputs, and send its last report."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ready:
+class Ready(Struct, frozen=True):
     """The worker listens at this address."""
 
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class Report:
+class Report(Struct, frozen=True):
     """The worker's totals in a job. Between jobs, the report is only a heartbeat."""
 
     job: int = 0
@@ -212,13 +198,11 @@ class Report:
     is_last: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Draining:
+class Draining(Struct, frozen=True):
     """The worker has received SIGTERM."""
 
 
-@dataclass(frozen=True, slots=True)
-class LinkFailure:
+class LinkFailure(Struct, frozen=True):
     """The worker cannot reach ``peer``; see :func:`~laminar.hosting.links.reports.report_links`."""
 
     peer: str
@@ -226,16 +210,14 @@ class LinkFailure:
     lost: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Notice:
+class Notice(Struct, frozen=True):
     """A warning for the user."""
 
     job: int
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class FilePiece:
+class FilePiece(Struct, frozen=True):
     """The next bytes of a file of the result, from a worker that does not share its folder."""
 
     job: int
@@ -243,8 +225,7 @@ class FilePiece:
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Retrying:
+class Retrying(Struct, frozen=True):
     """A call of the user's code has raised, and the attempt will repeat it after a pause."""
 
     attempt: int
@@ -253,8 +234,7 @@ class Retrying:
     error: str
 
 
-@dataclass(frozen=True, slots=True)
-class Calling:
+class Calling(Struct, frozen=True):
     """The call of the user's code that an attempt is in, if any.
 
     A worker reports a long call periodically. If the job has a timeout, the worker also reports the
@@ -266,34 +246,30 @@ class Calling:
     rss_bytes: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class CallsFinished:
+class CallsFinished(Struct, frozen=True):
     """Results that outlast their attempt, by partition."""
 
     attempt: int
     results: Mapping[int, CallResult]
 
 
-@dataclass(frozen=True, slots=True)
-class Flushing:
+class Flushing(Struct, frozen=True):
     """An attempt has left its thread, and waits until its files are durable."""
 
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
-class Finished:
+class Finished(Struct, frozen=True):
     """An attempt has ended with an output."""
 
     attempt: int
     output: Output
-    times: TaskTimes = TaskTimes()  # noqa: RUF009 - immutable
+    times: TaskTimes = TaskTimes()
     calls: int = 0
     sample: KeySample | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Failed:
+class Failed(Struct, frozen=True):
     """An attempt has ended with an error. ``kind`` names a class in :mod:`laminar.errors`."""
 
     attempt: int
@@ -317,8 +293,7 @@ class Failed:
         return error
 
 
-@dataclass(frozen=True, slots=True)
-class Copied:
+class Copied(Struct, frozen=True):
     """The answer to :class:`CopyOutput`; ``output`` is None if the copy has failed."""
 
     copy: int
@@ -367,10 +342,11 @@ class _ValueUnpickler(pickle.Unpickler):
 
 
 def _is_value_class(candidate: object) -> bool:
-    """Whether ``candidate`` is a data class, named tuple or enumeration of Laminar."""
+    """Whether ``candidate`` is a data class, struct, named tuple or enumeration of Laminar."""
     if not isinstance(candidate, type) or not candidate.__module__.startswith("laminar."):
         return False
-    return is_dataclass(candidate) or issubclass(candidate, tuple) or type(candidate) is EnumType
+    is_record = is_dataclass(candidate) or issubclass(candidate, Struct | tuple)
+    return is_record or type(candidate) is EnumType
 
 
 def encode_report(message: FromWorker) -> bytes:

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from numbers import Integral
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from laminar.batch.worker.calls import raised_by_user
 from laminar.compute.resume.identity import Identity
@@ -19,12 +19,6 @@ from laminar.errors import ConfigError, FunctionError, LaminarError
 
 if TYPE_CHECKING:
     import pyarrow as pa
-
-WORKER_MODULES: Final = (
-    "laminar.compute.tasks",
-    "laminar.compute.batches.tasks",
-    "laminar.compute.planning",
-)
 
 
 @dataclass(frozen=True, slots=True)

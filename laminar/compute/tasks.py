@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain
 from threading import Semaphore
-from typing import Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 from xxhash import xxh3_128_digest
@@ -20,7 +20,6 @@ from laminar.batch.output.results import TaskFiles
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.protocol import Output
 from laminar.batch.request.spec import JobSpec
-from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.results import durable_output
 from laminar.compute.function import PackedFunction, Query
 from laminar.compute.function_input import Argument, FunctionInput, Share
@@ -39,6 +38,9 @@ from laminar.shuffle.retained.options import WriteHints
 from laminar.storage.cloud.names import is_remote
 from laminar.storage.cloud.retries import mark_reached
 from laminar.support.task_clock import in_phase
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt, Flush
 
 Call: TypeAlias = Callable[[dict[str, pa.RecordBatchReader]], object]
 

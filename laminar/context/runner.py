@@ -14,6 +14,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
+from laminar import compute, query
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
 from laminar.batch.planner.input_cache import InputCache
@@ -23,8 +24,7 @@ from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary, log_notes
-from laminar.compute.function import WORKER_MODULES, PackedFunction
-from laminar.compute.program import FunctionProgram
+from laminar.compute.function import PackedFunction
 from laminar.compute.resume.identity import Identity
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import WorkerPools
@@ -58,15 +58,13 @@ class JobRunner:
 
     def start_workers(self) -> None:
         """Start local workers and wait until they are ready, or request workers of a cluster."""
-        from laminar.query import program as query_program
-
         has_sql = find_spec("datafusion") is not None
         if has_sql:
             sizing = self.query_sizing
-            modules = [*query_program.WORKER_MODULES, *TEXT_HASHING_MODULES]
+            modules = [*query.WORKER_MODULES, *TEXT_HASHING_MODULES]
         else:
             sizing = self.function_sizing
-            modules = [*WORKER_MODULES, *TEXT_HASHING_MODULES]
+            modules = [*compute.WORKER_MODULES, *TEXT_HASHING_MODULES]
         self._stop_stale_workers(runs_user_code=False)
         self.pools.reserve(sizing)
         self.pools.run(sizing, modules, Pool.start)
@@ -99,10 +97,10 @@ class JobRunner:
 
     def run_query(self, job: SqlJob, plan: QueryPlan, monitor: Monitor) -> Summary:
         """Run a planned query on the workers that :meth:`reserve_query_workers` has reserved."""
-        from laminar.query import program as query_program
+        from laminar.query.program import QueryProgram
 
-        program = query_program.QueryProgram(job, plan, self.input_cache, self._is_remote)
-        return self._run(program, self.query_sizing, query_program.WORKER_MODULES, monitor)
+        program = QueryProgram(job, plan, self.input_cache, self._is_remote)
+        return self._run(program, self.query_sizing, query.WORKER_MODULES, monitor)
 
     def run_function(
         self,
@@ -116,6 +114,8 @@ class JobRunner:
         reads_files: bool,
     ) -> Summary:
         """Reserve workers, and call ``function`` on each partition."""
+        from laminar.compute.program import FunctionProgram
+
         self._stop_stale_workers(runs_user_code=True)
         size = self.pools.reserve(self.function_sizing)
         program = FunctionProgram.of(
@@ -127,7 +127,7 @@ class JobRunner:
             identity=identity,
             reads_files=reads_files,
         )
-        return self._run(program, self.function_sizing, WORKER_MODULES, monitor)
+        return self._run(program, self.function_sizing, compute.WORKER_MODULES, monitor)
 
     def _stop_stale_workers(self, *, runs_user_code: bool) -> None:
         """Stop the workers if a user's module or the environment has changed since they got it.

@@ -1,28 +1,29 @@
-"""``ControlPlane``: a node's Raft replica, metadata store and leader election."""
+"""``ControlPlane``: a node's Raft replica, metadata store and leader election.
+
+Most nodes have no metadata store, so each kind is imported only if it is configured.
+"""
 
 from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 import anyio
 
 from laminar.bus.bus import Bus
-from laminar.consensus.replicated_log import ReplicatedLog
-from laminar.consensus.statistics import ConsensusStatistics
 from laminar.errors import Backpressure, ConfigError, LaminarError, PeerUnreachableError
-from laminar.metadata.client import MetadataClient
-from laminar.metadata.election import VoterElection, lead
-from laminar.metadata.leader_calls import LeaderCalls
-from laminar.metadata.server import MetadataServer
-from laminar.metadata.state import check_formats
-from laminar.metadata.store import MetadataStore
-from laminar.metadata.voters import Voters
 from laminar.model import NodeId, node_id
 from laminar.net.tasks import leave
 from laminar.node.config import NodeConfig
+
+if TYPE_CHECKING:
+    from laminar.consensus.replicated_log import ReplicatedLog
+    from laminar.consensus.statistics import ConsensusStatistics
+    from laminar.metadata.server import MetadataServer
+    from laminar.metadata.store import MetadataStore
+    from laminar.metadata.voters import Voters
 
 REPLICA_TOPIC: Final = "consensus"
 
@@ -70,6 +71,10 @@ class ControlPlane:
         if config.replica_folder is not None:
             server = await self._open_replica(config.replica_folder)
         if config.voters:
+            from laminar.metadata.client import MetadataClient
+            from laminar.metadata.leader_calls import LeaderCalls
+            from laminar.metadata.voters import Voters
+
             nearest = sorted(map(node_id, config.voters), key=lambda voter: voter != self._node)
             leader = LeaderCalls(self._bus, nearest, self._rng)
             self._metadata = await enter(MetadataClient(leader, config.metadata))
@@ -79,12 +84,17 @@ class ControlPlane:
 
             self._metadata = await enter(EtcdMetadata(config.etcd, config.metadata, self._rng))
         elif config.kubernetes is not None:
+            from laminar.metadata.client import MetadataClient
             from laminar.metadata.kubernetes_calls import KubernetesCalls  # an HTTP client
 
             kubernetes = KubernetesCalls(config.kubernetes, config.metadata, self._rng)
             self._metadata = await enter(MetadataClient(kubernetes, config.metadata))
 
     async def _open_replica(self, folder: str) -> MetadataServer:
+        from laminar.consensus.replicated_log import ReplicatedLog
+        from laminar.metadata.server import MetadataServer
+        from laminar.metadata.state import check_formats
+
         config = self._config
         server = MetadataServer(config.metadata)
         voters = map(node_id, config.voters)
@@ -128,6 +138,8 @@ class ControlPlane:
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """See :meth:`laminar.Node.lead`."""
+        from laminar.metadata.election import VoterElection, lead
+
         if self._metadata is None:
             raise ConfigError(
                 f"{self._node} has no metadata store for leader election: configure `voters` "

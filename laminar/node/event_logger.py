@@ -9,16 +9,18 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import anyio
 
-from laminar.cluster.gossip.agent import GossipAgent
 from laminar.model import NodeId
 from laminar.node.events import Event, EventLog
 from laminar.node.membership.interface import Membership
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
+
+if TYPE_CHECKING:
+    from laminar.cluster.gossip.agent import GossipAgent
 
 POLL_INTERVAL_S: Final = 1.0
 """Interval at which the refusal counters are polled."""

@@ -9,14 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 
 from laminar.bus.bus import Bus
-from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.gossip.member import Member, MemberState
-from laminar.cluster.gossip.ping import ping
 from laminar.errors import ConfigError, LaminarError, StreamError
 from laminar.model import NodeId
 from laminar.net.address import ip_version, is_unspecified
@@ -30,6 +28,9 @@ from laminar.node.event_logger import log
 from laminar.node.events import REPEAT_S, Event
 from laminar.security.keyring import Keyring
 from laminar.wire.probe import Prober
+
+if TYPE_CHECKING:
+    from laminar.cluster.gossip.agent import GossipAgent
 
 CHECKS_PER_TIMEOUT: Final = 6
 """Checks per ``reconnect_timeout_s``. Each step of a probe takes at most half an interval."""
@@ -180,6 +181,8 @@ class LinkMonitor:
 
     async def _ping(self, addr: str, *, full_size: bool = True) -> NodeId | None:
         """The first node to answer at any address of ``addr``."""
+        from laminar.cluster.gossip.ping import ping
+
         config, udp = self._config, UdpNetwork()
         settings = config.shuffle.cluster, self._keyring, config.datagrams, udp
         found: list[NodeId] = []

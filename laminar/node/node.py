@@ -12,9 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 import anyio
 
 import laminar
-from laminar.admin.statistics import DiscoveryStatistics, JobStatistics, NodeStatistics
 from laminar.bus.bus import Bus
-from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.errors import (
@@ -23,8 +21,6 @@ from laminar.errors import (
     LaminarError,
     StreamBrokenError,
 )
-from laminar.metadata.store import MetadataStore
-from laminar.metadata.voters import Voters
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.datagram import DatagramNetwork
 from laminar.net.descriptors import DescriptorForecast
@@ -35,7 +31,6 @@ from laminar.net.tcp import TcpNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.control_plane import ControlPlane
 from laminar.node.data_plane import DataPlane
-from laminar.node.doctor.callback import serve_callbacks
 from laminar.node.doctor.status import Status, encode
 from laminar.node.event_logger import EventLogger, log
 from laminar.node.events import Event
@@ -59,7 +54,11 @@ from laminar.wire.messages import Purpose
 
 if TYPE_CHECKING:
     from laminar.admin.server import Admin
+    from laminar.admin.statistics import JobStatistics, NodeStatistics
     from laminar.cluster.etcd import EtcdKv
+    from laminar.cluster.gossip.agent import GossipAgent
+    from laminar.metadata.store import MetadataStore
+    from laminar.metadata.voters import Voters
 
 
 class Node(DataPlane):
@@ -154,6 +153,8 @@ class Node(DataPlane):
         self.receiver.acceptor.status = partial(self._status, logger)
         tasks.start_soon(self._keys.follow, self.kv)
         if self._agent is not None:
+            from laminar.node.doctor.callback import serve_callbacks
+
             tasks.start_soon(serve_callbacks, self._agent, self.config, self._keys.ring)
         self._tasks = tasks
         text = f"{self.id} listens at {self.local_addr}" + (f" as {at}" * (at != self.local_addr))
@@ -369,6 +370,8 @@ class Node(DataPlane):
 
     def statistics(self) -> NodeStatistics:
         """Return a snapshot of the node's counters."""
+        from laminar.admin.statistics import DiscoveryStatistics, NodeStatistics
+
         agent = self._agent
         return NodeStatistics(
             node=self.id,

@@ -22,3 +22,8 @@ Both sides use ``engine`` (DataFusion's session), ``engine_errors`` (the transla
 ``views`` and ``table_names`` handle the other statements of a :class:`laminar.Context`, such as
 ``CREATE VIEW``.
 """
+
+from laminar.batch.worker.without_pandas import WITHOUT_PANDAS
+
+WORKER_MODULES = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tasks")
+"""What a worker imports before it takes the tasks of a query."""

@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 
 import anyio.to_thread
 
-from laminar.batch.__main__ import WITHOUT_PANDAS
 from laminar.batch.driver import job as batch
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Outcome
@@ -53,8 +52,6 @@ from laminar.query.planning import plan_query
 from laminar.query.stage_builder import StageBuilder, called_functions
 from laminar.query.tasks.builder import SERIAL_ROWS_MAX
 from laminar.query.user_functions import excessive_value_bytes
-
-WORKER_MODULES: Final = (WITHOUT_PANDAS, "datafusion", "laminar.query.worker.tasks")
 
 ROUND_GROWTH: Final = 8
 """Each round reads this many times the pieces of the round before."""
@@ -206,7 +203,7 @@ class _Execution:
                 result_stage = stage.number if stage.output is None else None
             while self._context.warnings:
                 self._job.warn(self._context.warnings.pop(0))
-            self._submit_and_release()
+            await self._submit_and_release()
             completed = await self._job.next_completed()
             self._observations.check_unchanged(self._context.relied_on)
             if completed.stage == result_stage:
@@ -230,14 +227,17 @@ class _Execution:
         size_bytes = sum(output.size_bytes for output in outputs)
         planner.sizes[stage_number] = Size(rows, size_bytes, self._observations.seal(stage_number))
 
-    def _submit_and_release(self) -> None:
+    async def _submit_and_release(self) -> None:
         """Submit the stages whose inputs are complete, and release what no later stage reads."""
         still_needed: set[int] = set()
         for stage in self._waiting.copy():
             inputs = self._plan.inputs_of(stage)
             if inputs <= self._outputs.keys():
                 self._waiting.remove(stage)
-                self._job.add(self._build_stage(stage))
+                built = self._build_stage(stage)
+                if len(built.arguments) > 1:
+                    await self._pool.start_all()
+                self._job.add(built)
             else:
                 still_needed |= inputs
         for partial_round in self._partial_rounds.values():

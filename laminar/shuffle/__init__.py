@@ -8,21 +8,6 @@ shuffle on the receivers, and ``retained`` keeps a task's output until others fe
 ShuffleSender``.
 """
 
-from __future__ import annotations
+from laminar.support.lazy_exports import export_lazily
 
-from importlib import import_module
-
-TYPE_CHECKING = False  # type checkers treat it as True; avoids the cost of importing typing
-if TYPE_CHECKING:
-    from laminar.shuffle.exchange.exchange import Exchange
-    from laminar.shuffle.receiver import ShuffleReceiver
-    from laminar.shuffle.sender import ShuffleSender
-
-__all__ = ["Exchange", "ShuffleReceiver", "ShuffleSender"]
-
-
-def __getattr__(name: str) -> object:
-    if name not in __all__:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module("laminar"), name)
-    return value
+__getattr__ = export_lazily(globals())

@@ -13,6 +13,7 @@ from contextlib import ExitStack
 import anyio
 
 from laminar.batch import protocol
+from laminar.batch.__main__ import WORKER_MODULE
 from laminar.batch.driver.pool import open_pool
 from laminar.batch.driver.running import run_program
 from laminar.batch.worker.attempt import Resources
@@ -39,15 +40,15 @@ class ThreadHost(LocalHost):
         self._hooks = on_command, on_report
 
     async def start(self, name, module, arguments=()):
-        assert module == protocol.WORKER_MODULE
-        return _Worker(name, self.network, self._hooks, *arguments[:4])
+        assert module == WORKER_MODULE
+        return _Worker(name, self.network, self._hooks, *arguments[:3])
 
 
 class _Worker(WorkerProcess):
-    def __init__(self, name, network, hooks, node, threads, limit_bytes, cluster):
+    def __init__(self, name, network, hooks, node, threads, limit_bytes):
         super().__init__(name)
         self.pid, self._threads, self._hooks = os.getpid(), int(threads), hooks
-        self._node = worker_node(node, cluster, int(limit_bytes), network)
+        self._node = worker_node(node, int(limit_bytes), network)
         self._input, self._exited, self._is_killed = queue.SimpleQueue(), anyio.Event(), False
 
     async def write(self, data):

@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from laminar.batch.__main__ import WITHOUT_PANDAS
-from laminar.query.program import WORKER_MODULES
+from laminar.batch.worker.without_pandas import WITHOUT_PANDAS
+from laminar.query import WORKER_MODULES
 
 pytestmark = pytest.mark.fresh_processes
 

@@ -53,7 +53,7 @@ def preload(module):
     if hasattr(entry_point, "load"):
         entry_point.load()
     if module == "laminar.batch":
-        threadless = " ".join(it for it in sys.argv[5].split() if "polars" not in it)
+        threadless = " ".join(it for it in sys.argv[4].split() if "polars" not in it)
         entry_point.prepare(sys.argv[3], threadless)
     for name in PRELOADED.get(module, ()):
         if find_spec(name.partition(".")[0]):  # not every environment has the extras

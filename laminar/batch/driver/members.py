@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -13,6 +12,7 @@ from itertools import count
 import anyio
 from anyio.abc import TaskGroup
 
+from laminar.batch.__main__ import worker_arguments
 from laminar.batch.protocol import Peers, Report, RunningCall, ToWorker, encode_command
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.summary import WorkerProgress
@@ -108,13 +108,8 @@ class Members(WorkerPool[Member]):
         self.by_node: dict[str, Member] = {}
         """The members that have not exited."""
         self._tasks = tasks
-        cluster = f"laminar-batch-{secrets.token_hex(4)}"
-        self._arguments = [
-            str(size.threads),
-            str(size.memory_limit_bytes),
-            cluster,
-            " ".join(modules),
-        ]
+        self._size = size
+        self._modules = modules
         self._serials = count()
         self._starting = anyio.Lock()
 
@@ -133,11 +128,10 @@ class Members(WorkerPool[Member]):
                     await self._spawn(number)
 
     async def _spawn(self, number: int) -> None:
-        node = f"worker-{number}-{next(self._serials)}"
+        arguments = worker_arguments(number, next(self._serials), self._size, self._modules)
+        node = arguments[0]
         with anyio.CancelScope(shield=True):  # the caller's job may end before the pool
-            member = await self.fill_slot(
-                number, [node, *self._arguments], partial(Member, number, node)
-            )
+            member = await self.fill_slot(number, arguments, partial(Member, number, node))
         self.by_node[node] = member
         self._tasks.start_soon(member.deliver)
 

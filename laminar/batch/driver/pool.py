@@ -15,11 +15,12 @@ from typing import Final
 
 import anyio
 
+from laminar.batch.__main__ import WORKER_MODULE
 from laminar.batch.driver.dispatcher import Dispatcher
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.members import Members
 from laminar.batch.driver.shuffle_store import job_folder
-from laminar.batch.protocol import WORKER_MODULE, decode_report
+from laminar.batch.protocol import decode_report
 from laminar.batch.request.hosts import TIMEOUTS
 from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
 from laminar.errors import ClosedError
@@ -52,6 +53,8 @@ class Pool:
         self, host: Host, size: WorkerSize, modules: Sequence[str], timeout_s: float
     ) -> None:
         self.size = size
+        self.starts_one_worker = False
+        """Whether the other workers wait for :meth:`start_all`, which a small job never calls."""
         self.failure: BaseException | None = None
         """Why the pool has stopped. Every later job fails with this error."""
         self._host = host
@@ -82,7 +85,13 @@ class Pool:
         await self._opened.wait()
         if self.failure is not None:
             raise self.failure
-        await self._members.replenish(self.workers)
+        await self._replenish()
+
+    async def start_all(self) -> None:
+        """Start the workers that :attr:`starts_one_worker` has held back."""
+        if self.starts_one_worker:
+            self.starts_one_worker = False
+            await self.start()
 
     async def wait_ready(self) -> None:
         """Wait until the workers that :meth:`start` has requested can take tasks, or are late."""
@@ -129,6 +138,9 @@ class Pool:
             if request.wants_totals or place is not None:
                 with anyio.move_on_after(LAST_REPORTS_MAX_S):
                     await self._wait_until(partial(self._has_last_reports, job))
+
+    async def _replenish(self) -> None:
+        await self._members.replenish(1 if self.starts_one_worker else self.workers)
 
     def _are_all_ready(self) -> bool:
         return all(member.address for member in self._members)
@@ -239,7 +251,7 @@ class Pool:
             if now >= show_at:
                 show_at = now + SHOW_INTERVAL_S
                 job.show()
-            await self._members.replenish(self.workers)
+            await self._replenish()
 
     def _has_starting_process(self) -> bool:
         """Whether a worker has a machine but is not ready. The supervisor times such a start."""

@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from laminar.batch.exchange.merge_plan import MergePlan, Ranging, plan_merge
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.protocol import DefineStage, Output, encode_command
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
-from laminar.batch.worker.attempt import Work
-from laminar.batch.worker.merging import MergeWork
 from laminar.hosting.cores import WorkerSize
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Work
 
 
 @dataclass(frozen=True)
@@ -89,6 +90,8 @@ def with_merges(stage: Stage, cluster: WorkerSize) -> list[Stage]:
 
 def _merge_stage(stage: Stage, plan: MergePlan, task_bytes: Sequence[int]) -> Stage:
     """The stage that merges the outputs of ``stage``, with a task for each band of each bundle."""
+    from laminar.batch.worker.merging import MergeWork
+
     tasks = []
     arguments = []
     portions = []

@@ -7,16 +7,16 @@ handle, which is opaque to the scheduler. Each attempt and each copy produces a 
 from __future__ import annotations
 
 from collections.abc import Hashable
-from dataclasses import dataclass
 from typing import Generic, TypeAlias, TypeVar
+
+from msgspec import Struct
 
 from laminar.batch.scheduling.stages import TaskId
 
 H = TypeVar("H", bound=Hashable)
 
 
-@dataclass(frozen=True, slots=True)
-class Run:
+class Run(Struct, frozen=True):
     """Run a task on the outputs that :meth:`~.scheduler.Scheduler.outputs` gives now."""
 
     attempt: int
@@ -24,16 +24,14 @@ class Run:
     task: TaskId
 
 
-@dataclass(frozen=True, slots=True)
-class Cancel:
+class Cancel(Struct, frozen=True):
     """Stop an attempt. The attempt occupies its slot until its end is reported."""
 
     attempt: int
     worker: str
 
 
-@dataclass(frozen=True, slots=True)
-class Copy(Generic[H]):
+class Copy(Struct, Generic[H], frozen=True):
     """Make ``worker`` fetch and keep an output of a draining worker."""
 
     copy: int
@@ -42,38 +40,33 @@ class Copy(Generic[H]):
     output: H
 
 
-@dataclass(frozen=True, slots=True)
-class Drop(Generic[H]):
+class Drop(Struct, Generic[H], frozen=True):
     """Free an output; ``worker`` is None if the output is durable."""
 
     worker: str | None
     output: H
 
 
-@dataclass(frozen=True, slots=True)
-class Exclude:
+class Exclude(Struct, frozen=True):
     """Tell the user that this worker gets no tasks, because its disk is full."""
 
     worker: str
 
 
-@dataclass(frozen=True, slots=True)
-class Retire:
+class Retire(Struct, frozen=True):
     """Stop a draining worker, which the job no longer needs."""
 
     worker: str
 
 
-@dataclass(frozen=True, slots=True)
-class Complete(Generic[H]):
+class Complete(Struct, Generic[H], frozen=True):
     """Tell the job, once, that all outputs of a stage exist. The last stage's are the result."""
 
     stage: int
     outputs: tuple[H, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class GiveUp:
+class GiveUp(Struct, frozen=True):
     """Fail the job: a task keeps killing its worker, or keeps running while nothing advances."""
 
     task: TaskId

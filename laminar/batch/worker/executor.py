@@ -27,6 +27,7 @@ from threading import Event, Lock
 from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
+from msgspec import structs
 
 from laminar.arrow.buffer.partition_buffer import BufferPool
 from laminar.batch import protocol
@@ -228,7 +229,7 @@ class Executor:
             case protocol.Inputs(source, is_whole, outputs):
                 store = job.state.settings.process.shuffle_store
                 handles = tuple(with_credentials(outputs, store))
-                job.state.inputs[source, is_whole] = replace(command, outputs=handles)
+                job.state.inputs[source, is_whole] = structs.replace(command, outputs=handles)
             case protocol.RunTask():
                 self._start_attempt(job, command)
             case protocol.CopyOutput():

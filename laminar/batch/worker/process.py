@@ -62,10 +62,10 @@ IDLE_RELEASE_S: Final = 10.0
 NETWORK_BYTES_MIN: Final = 16 * MIB
 
 
-def worker_node(name: str, cluster: str, limit_bytes: int, network: WorkerNetwork) -> BlockingNode:
+def worker_node(name: str, limit_bytes: int, network: WorkerNetwork) -> BlockingNode:
     """Create a worker's node. The driver sends the peers' addresses, so there is no discovery."""
     config = ShuffleConfig(
-        cluster=cluster,
+        cluster="laminar-batch",  # the key of the network tells jobs apart
         max_frame_bytes=FRAME_BYTES_MAX,
         network_memory_bytes=min(NETWORK_MEMORY_BYTES, max(NETWORK_BYTES_MIN, limit_bytes // 4)),
     )
@@ -194,7 +194,7 @@ class _Process:
         return min(MEMORY_POLL_MAX_S, interval_s * slowdown)
 
 
-def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
+def main(name: str, threads: int, limit_bytes: int) -> NoReturn:
     """Speak :mod:`laminar.batch.protocol` on the standard input and output."""
     pa.set_cpu_count(1)
     pa.set_io_thread_count(2)
@@ -203,7 +203,7 @@ def main(name: str, threads: int, limit_bytes: int, cluster: str) -> NoReturn:
     logging.getLogger("laminar").setLevel(logging.ERROR)  # the driver reports links and stalls
     pipes = DriverPipes()
     process = _Process(pipes, limit_bytes)
-    with worker_node(name, cluster, limit_bytes, pipes.read_network()) as node:
+    with worker_node(name, limit_bytes, pipes.read_network()) as node:
         share_script_with_forks()
         termination = Termination()
         main_thread = MainThread()

@@ -11,14 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 
 from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import FilePiece, Output
-from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.environment import check_shared
 from laminar.errors import OutputError
 from laminar.io.conversion.decoded_text import DecodedText
@@ -26,6 +25,9 @@ from laminar.io.memory_budget import Budget
 from laminar.io.naming import STAGED
 from laminar.io.target import File
 from laminar.support.task_clock import in_phase, timed
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt
 
 PIECE_BYTES: Final = 45 << 10
 """The maximum size of the data in a ``FilePiece``."""

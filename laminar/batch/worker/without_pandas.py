@@ -10,8 +10,14 @@ Type inference has a separate import, so ``pa.array([1.0])`` without a type stil
 
 from __future__ import annotations
 
+import gc
+import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from importlib import import_module
+
+WITHOUT_PANDAS = "-pandas"
+"""A marker in a list of modules: pandas is hidden while the modules after it are imported."""
 
 
 class PandasHider:
@@ -25,6 +31,22 @@ class PandasHider:
         if name == "pandas":
             PandasHider.has_hidden = True
             raise ModuleNotFoundError(name)
+
+
+def import_all(modules: Iterable[str]) -> None:
+    """Import the ``modules`` of a worker, and exclude them from garbage collection."""
+    gc.disable()  # imports leave no garbage worth collecting
+    finders = sys.meta_path.copy()
+    try:
+        for module in modules:
+            if module == WITHOUT_PANDAS:
+                sys.meta_path.insert(0, PandasHider())
+            else:
+                import_module(module)
+    finally:
+        sys.meta_path[:] = finders
+        gc.freeze()
+        gc.enable()
 
 
 def reveal_pandas() -> None:

@@ -20,7 +20,8 @@ from laminar.cli.batch_run import run_monitored, run_with_display
 from laminar.cli.commands import shuffle
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
-from laminar.compute.function import WORKER_MODULES, PackedFunction, Query, identity_of
+from laminar.compute import WORKER_MODULES
+from laminar.compute.function import PackedFunction, Query, identity_of
 from laminar.compute.keys import with_keys
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize

@@ -35,10 +35,11 @@ from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.local import LocalHost
 from laminar.io.write.temporary_folder import temporary_folder
+from laminar.query import WORKER_MODULES
 from laminar.query.engine import check_version
 from laminar.query.job import SqlJob
 from laminar.query.planning import explain, plan_query
-from laminar.query.program import WORKER_MODULES, QueryProgram
+from laminar.query.program import QueryProgram
 from laminar.query.script import Session
 from laminar.query.statements import strip_explain_analyze
 

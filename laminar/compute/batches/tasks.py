@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import pyarrow as pa
 
@@ -17,7 +17,6 @@ from laminar.batch.driver.call_policy import BACKOFF_S
 from laminar.batch.planner.row_count import count_rows
 from laminar.batch.protocol import Retrying
 from laminar.batch.request.spec import JobSpec
-from laminar.batch.worker.attempt import Attempt, Flush
 from laminar.batch.worker.calls import is_raised_by_user
 from laminar.batch.worker.results import durable_output
 from laminar.batch.worker.signals import cancel_alarm
@@ -37,6 +36,9 @@ from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.read.plan import Split
 from laminar.io.schema import conform_in_slices
 from laminar.support.backoff import backoff_s
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt, Flush
 
 BATCHES_IN_MEMORY: Final = 16
 """Rows are joined to reach ``batch_rows`` up to this fraction of the memory limit."""

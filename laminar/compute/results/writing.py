@@ -5,19 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 
 from laminar.batch.function_results.metadata import ResultMetadata, for_one_file
 from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
-from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.results import write_files
 from laminar.compute.results.settling import TypeSettler
 from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import divide
 from laminar.io.schema import unpack_schema
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt
 
 HELD_SHARE: Final = 8
 """Results wait in this fraction of the memory limit while their types are uncertain."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
 
-from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.cluster.memory import InMemoryKv
 from laminar.errors import ConfigError
@@ -16,6 +16,9 @@ from laminar.net.stream import Network
 from laminar.node.config import NodeConfig
 from laminar.node.shared_port import Listening, at_port_of, open_at_one_port
 from laminar.security.keyring import Keyring
+
+if TYPE_CHECKING:
+    from laminar.cluster.gossip.agent import GossipAgent
 
 
 async def fixed_kv(node: NodeId, peers: Mapping[str, str]) -> ClusterKv:
@@ -41,6 +44,8 @@ async def join_gossip(
     Otherwise peers would see the node leave and rejoin until a free port is found. Both are entered
     into ``stack``; the returned network is already listening.
     """
+    from laminar.cluster.gossip.agent import GossipAgent
+
     own = await stack.enter_async_context(AsyncExitStack())
 
     async def join(listen: str) -> tuple[Network, GossipAgent]:

@@ -14,9 +14,8 @@ from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from laminar.batch.worker.attempt import Attempt
 from laminar.io.dialects import thrift
 from laminar.io.read.access.input_file import InputFile, confirm_reads
 from laminar.io.read.access.remote_file import Held, requests
@@ -40,6 +39,9 @@ from laminar.storage.cloud.request_threads import (
     all_results,
 )
 from laminar.support.task_clock import waiting_for_store
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt
 
 CACHED_FOOTERS_MAX: Final = 16
 OPEN_FILES_MAX: Final = 96

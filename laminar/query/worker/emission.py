@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 
@@ -15,7 +15,6 @@ from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
-from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.results import write_files, write_stream
 from laminar.io.memory_budget import divide
 from laminar.query.memory import Memory
@@ -26,6 +25,9 @@ from laminar.query.worker.feeds import Feed, Fetch
 from laminar.query.worker.key_values import KeyObserver
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
 from laminar.shuffle.retained.options import WriteHints
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from functools import lru_cache
 from itertools import chain
 from pathlib import Path
 from threading import Lock
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 import pyarrow as pa
 
@@ -33,7 +33,6 @@ from laminar.arrow.unifying import concat
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import split_evenly
-from laminar.batch.worker.attempt import Attempt
 from laminar.batch.worker.partitioned_input import verified_keys
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
@@ -50,6 +49,9 @@ from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.storage.cloud.names import is_remote
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt
 
 
 @dataclass(slots=True)

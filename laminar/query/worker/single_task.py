@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from laminar.batch.worker.attempt import Attempt
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine, plan_metrics, with_types
@@ -17,6 +16,9 @@ from laminar.query.inputs.tables import Table
 from laminar.query.job import QueryPlan
 from laminar.query.memory import split_batch
 from laminar.query.worker.feeds import Fetch
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt
 
 
 def fetch_shared(engine: Engine, attempt: Attempt, fetches: Iterable[Fetch]) -> None:

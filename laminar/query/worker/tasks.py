@@ -15,18 +15,16 @@ from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Lock
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 
 from laminar.batch.protocol import Output
-from laminar.batch.worker.attempt import Attempt, Resources
 from laminar.batch.worker.calls import is_raised_by_user, raised_by_user
 from laminar.batch.worker.results import durable_output
 from laminar.errors import QueryError
 from laminar.query.engine import Engine, plan_metrics, with_types
 from laminar.query.engine_errors import engine_errors
-from laminar.query.job import QueryPlan
 from laminar.query.memory import WIDE_ROW_BYTES, Memory
 from laminar.query.plan import building, properties, scans
 from laminar.query.plan import operators as ops
@@ -45,6 +43,10 @@ from laminar.query.worker.row_widths import RowWidths
 from laminar.query.worker.single_task import fetch_shared, run_script
 from laminar.query.worker.unnest_views import with_views
 from laminar.support.task_clock import in_phase
+
+if TYPE_CHECKING:
+    from laminar.batch.worker.attempt import Attempt, Resources
+    from laminar.query.job import QueryPlan
 
 
 class BoundPlan(NamedTuple):
