@@ -8,6 +8,7 @@ import tempfile
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
 
@@ -33,7 +34,6 @@ TOPICS = {
         "batch.network": "File shuffle on a slow network",
         "batch.cores": "File shuffle on many cores",
         "batch.random_shuffle": "Random shuffle",
-        "batch.startup": "Fixed costs",
         "buckets": "Bucketed tables",
         "objects": "Object storage",
         "memory": "Memory limits",
@@ -51,10 +51,10 @@ TOPICS = {
         "fabric.join": "Joins in Dask and Ray tasks",
         "fabric.peers": "Many peers",
         "fabric.memory": "Network memory",
-        "fabric.batches": "Small batches",
         "fabric.handles": "Handles",
     },
     Topic("compute", "Joins and SQL"): {
+        "batch.startup": "Start-up",
         "batch.join": "Partitioned join",
         "batch.join_sf10": "Partitioned join at scale factor 10",
         "batch.map_cost": "The cost of a function",
@@ -70,9 +70,7 @@ TOPICS = {
     Topic("large", "Large jobs"): {
         "large.share": "Cost per byte",
         "large.driver": "The driver",
-        "large.speedup": "Speed-up on 16 workers",
         "large.sort": "Sorting beyond memory",
-        "large.many_tasks": "A join of many tasks",
     },
     Topic("streams", "Streams"): {
         "nexmark": "Stream processing",
@@ -89,7 +87,6 @@ TOPICS = {
         "stream": "Transport throughput",
         "fabric.busy": "Beside a busy thread",
         "small": "Small messages",
-        "bus": "Control bus",
         "barrier": "Barriers",
         "cuts": "Connection loss",
         "shards": "Shards",
@@ -118,7 +115,8 @@ def build(results: Path, project: Path) -> dict[Path, str]:
             found = saved.load(results, name)
             sections[name] = outcomes(name, found)
             links[name] = f"docs/{path}#{heading.lower().replace(' ', '-')}"
-            parts += [f"## {heading}", *_method(name, sections[name]), to_markdown(sections[name])]
+            parts += [f"## {heading}", *_method(name, sections[name])]
+            parts += map(to_markdown, _by_machine(sections[name], found))
             parts += [bottlenecks[name].strip(), f"`--only {name}`. {_environments(found)}"]
         pages[project / "docs" / path] = "\n\n".join(parts) + "\n"
         index.append(f"| [{topic.title}]({path}) | {'; '.join(headings.values())} |")
@@ -155,6 +153,18 @@ def _method(name: str, section: Sequence[Outcome]) -> Iterator[str]:
         yield from filter(None, titles)
     else:
         yield "\n".join(f"- *{title}.* {remark}" for remark, title in titles.items() if remark)
+
+
+def _by_machine(
+    section: Sequence[Outcome], results: Mapping[str, Result]
+) -> Iterator[list[Outcome]]:
+    """Group the contests, so that no table has figures of two machines."""
+
+    def machine(outcome: Outcome) -> str:
+        result = results.get(outcome.contest.title)
+        return "" if result is None else result.machine
+
+    return (list(group) for _, group in groupby(section, machine))
 
 
 def _environments(results: Mapping[str, Result]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from benchmarks.batch.startup import CONTEXT, DUCKDB, SINGLE_CALL
 from benchmarks.contest import Outcome
 from benchmarks.fabric.busy import FLIGHT, TUNED_FLIGHT
 from benchmarks.stats import paired_ratios, summarise
@@ -12,6 +13,7 @@ from benchmarks.tables import figures, markdown_table, peers_by_speed, ratio, sp
 Sections = Mapping[str, Sequence[Outcome]]
 
 TITLE_ENDINGS = {
+    "batch.startup": ("A whole program", "A further query"),
     "parquet": ("by l_orderkey into 16",),
     "batch.random_shuffle": ("GiB of documents",),
     "fabric.busy": ("busy receiver, TLS",),
@@ -51,6 +53,7 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
             "Join in Ray tasks on retained output, TPC-H SF 1",
             f"{_speed(ray)}; the join engines differ too: polars against Ray Data's own",
         ),
+        ("batch.startup", "One query on 100 rows", _small_query(*shown("batch.startup"))),
         ("batch.sql", "SQL, TPC-H SF 10, start-up excluded", _speed(tpch_large, 2)),
         ("batch.sql", "SQL, TPC-H SF 1, start-up excluded", _speed_against(tpch_small, tpch_large)),
         ("batch.sql_tpcds", "SQL, TPC-DS SF 10, by CPU time", _speed(tpcds)),
@@ -74,6 +77,14 @@ def _speed(outcome: Outcome, peers: int = 1) -> str:
     """Laminar's first contestant against its fastest peers."""
     fastest = peers_by_speed(outcome, outcome.comparisons[0].ours)[:peers]
     return "; ".join(f"{ratio(it.verdict, '')} × the speed of {it.theirs}" for it in fastest)
+
+
+def _small_query(program: Outcome, query: Outcome) -> str:
+    return (
+        f"{spread(figures(program, SINGLE_CALL))} s as a whole program, and DuckDB "
+        f"{spread(figures(program, DUCKDB))} s; {spread(figures(query, CONTEXT))} ms in a "
+        "running `Context`"
+    )
 
 
 def _busy(outcome: Outcome) -> str:

@@ -11,6 +11,10 @@ from benchmarks.stats import Verdict, summarise
 MEASURE_COLUMNS_MAX = 2
 """A contest that compares more measures gets a row for each."""
 
+COLUMNS_MAX = 8
+NOTE_COLUMNS_MAX = COLUMNS_MAX - 5
+"""More notes than this go into a table of their own."""
+
 
 def to_markdown(outcomes: Sequence[Outcome]) -> str:
     """Consecutive contests with the same columns share a table."""
@@ -68,21 +72,46 @@ def _layout(outcome: Outcome) -> tuple[str, list[str], bool]:
 
 def _by_contestant(outcomes: Sequence[Outcome]) -> str:
     first = outcomes[0]
-    rows = [["Contest", "Contestant", first.contest.unit, "Trials", *first.notes, "Ratio"]]
+    has_room = len(first.notes) <= NOTE_COLUMNS_MAX
+    notes = first.notes if has_room else []
+    rows = [["Contest", "Contestant", first.contest.unit, "Trials", *notes, "Ratio"]]
     for outcome in outcomes:
-        rows += _contestant_rows(outcome)
+        rows += _contestant_rows(outcome, notes)
     is_compared = any(it.comparisons for it in outcomes)
-    return markdown_table(rows if is_compared else [row[:-1] for row in rows], 2)
+    table = markdown_table(rows if is_compared else [row[:-1] for row in rows], 2)
+    return table if has_room else f"{table}\n\n{_note_tables(outcomes)}"
 
 
-def _contestant_rows(outcome: Outcome) -> Iterator[list[str]]:
+def _contestant_rows(outcome: Outcome, notes: Sequence[str]) -> Iterator[list[str]]:
     ratios = _ratios(outcome)
     for at, name in enumerate(outcome.samples):
         values = figures(outcome, name)
-        noted = (figures(outcome, name, note) for note in outcome.notes)
-        medians = [_number(summarise(it).median) if it else "" for it in noted]
+        medians = [_median(outcome, name, note) for note in notes]
         title = "" if at else outcome.contest.title
         yield [title, name, spread(values), str(len(values)), *medians, ratios.get(name, "")]
+
+
+def _note_tables(outcomes: Sequence[Outcome]) -> str:
+    """Each note is a column if they fit, and otherwise a row in a table for each contest."""
+    notes = outcomes[0].notes
+    if len(notes) <= COLUMNS_MAX - 2:
+        rows = [["Contest", "Contestant", *notes]]
+        for outcome in outcomes:
+            for at, name in enumerate(outcome.samples):
+                title = "" if at else outcome.contest.title
+                rows.append([title, name, *(_median(outcome, name, note) for note in notes)])
+        return markdown_table(rows, 2)
+    tables = []
+    for outcome in outcomes:
+        rows = [[outcome.contest.title, *outcome.samples]]
+        rows += ([it, *(_median(outcome, name, it) for name in outcome.samples)] for it in notes)
+        tables.append(markdown_table(rows, 1))
+    return "\n\n".join(tables)
+
+
+def _median(outcome: Outcome, name: str, note: str) -> str:
+    values = figures(outcome, name, note)
+    return _number(summarise(values).median) if values else ""
 
 
 def _ratios(outcome: Outcome) -> dict[str, str]:

@@ -1,79 +1,112 @@
-"""Fixed costs of ``laminar shuffle``: three rows, and many workers on few cores."""
+"""The fixed cost of each kind of job: a program that processes 100 rows."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
+import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from benchmarks import data
-from benchmarks.batch.verify import scan, verify
-from benchmarks.contest import Contest, Contestant, Sample
-from benchmarks.parquet import KEY, OURS, TRIAL_TIMEOUT_SECONDS, fresh_output, our_trial, scaled
-from benchmarks.process import laminar_command, run_command
+import laminar
+from benchmarks.contest import Contest, Contestant, Sample, Trial
+from benchmarks.errors import ChildError
+from benchmarks.parquet import TRIAL_TIMEOUT_SECONDS, fresh_output
+from benchmarks.process import run_command
 from benchmarks.settings import Settings
 
-COPY = "import sys, pyarrow.parquet as pq; pq.write_table({}, sys.argv[2])"
-READS = {
-    "pyarrow read_table": "pq.read_table(sys.argv[1])",
-    "pyarrow ParquetFile": "pq.ParquetFile(sys.argv[1]).read()",
+METHOD = """\
+The input is a Parquet file of 100 rows, and each result is checked by its sum. In the first
+contest, a trial is a new Python program with default options, from its start to its exit. pandas
+is installed, so DataFusion imports it. In the second contest, a program repeats one query."""
+
+ROWS = 100
+TOTAL = sum(range(ROWS))
+QUERY = "select sum(k) from t"
+IMPORTS, DUCKDB = "imports of numpy, pyarrow and DataFusion", "DuckDB"
+SINGLE_CALL, CONTEXT = "laminar.sql", "Context.sql"
+PROGRAMS = {
+    SINGLE_CALL: "import laminar; print(laminar.sql(query, {'t': source}).read_all()[0][0])",
+    "laminar.map_batches": (
+        "import laminar; rows = laminar.map_batches(lambda batch: batch, source).read_all(); "
+        "print(sum(rows['k'].to_pylist()))"
+    ),
+    "laminar.run_shuffle": "import laminar; laminar.run_shuffle(source, by='k', out=f'{out}/rows')",
+    "flow.run": (
+        "from laminar import flow; job = flow.read(flow.files(source)); "
+        "flow.run(job.write(flow.parquet(f'{out}/rows')), store=f'{out}/state')"
+    ),
+    DUCKDB: (
+        "import duckdb; t = duckdb.read_parquet(source); print(duckdb.sql(query).fetchone()[0])"
+    ),
+    IMPORTS: f"import numpy, pyarrow.parquet, datafusion; print({TOTAL})",
 }
-FEW, MANY = 2, 32
+IMPORT_TIMES_MAX = dict.fromkeys(PROGRAMS, 1.8) | {"laminar.run_shuffle": 1.3}
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Both contests compare whole processes."""
-    source = settings.cache / "three-rows" / "rows.parquet"
+    """A whole program, and a further query of a program."""
+    source = settings.cache / "hundred-rows.parquet"
     source.parent.mkdir(parents=True, exist_ok=True)
-    pq.write_table(pa.table({"key": [1, 2, 3], "value": ["a", "b", "c"]}), source)
-    group = [
-        Contestant.from_trial(name, partial(_tiny_trial, name, source, settings), ours=name == OURS)
-        for name in (OURS, *READS)
+    pq.write_table(pa.table({"k": range(ROWS)}), source)
+    ours = [name for name in PROGRAMS if name not in (DUCKDB, IMPORTS)]
+    programs = [
+        Contestant.from_trial(name, partial(_program, name, source, settings), ours=name in ours)
+        for name in PROGRAMS
     ]
     yield Contest(
-        title="Start-up: three rows",
-        unit="seconds",
+        "A whole program",
+        "seconds",
         higher_is_better=False,
-        groups=[group],
-        targets={(OURS, name): 1 / 1.5 for name in READS},
-        remark=(
-            "Laminar with its defaults, against two scripts that copy the file. read_table also "
-            "imports pyarrow.dataset, and pandas where that is installed."
-        ),
+        groups=[programs],
+        targets={(name, IMPORTS): 1 / IMPORT_TIMES_MAX[name] for name in ours},
+        repeats=9,
     )
-    scale = scaled(settings, 1)
-    run = partial(our_trial, data.lineitem(settings.cache, scale), KEY, settings, MANY)
-    many, few = (
-        Contestant.from_trial(f"{count} workers", partial(run, count), ours=count == MANY)
-        for count in (MANY, FEW)
-    )
-    yield Contest(
-        title=f"Many workers on the same cores: lineitem SF {scale:g} into {MANY}",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[[many, few]],
-        targets={(many.name, few.name): 1 / 2},
-        warm_ups=0,
-    )
+    queries = [
+        Contestant(name, partial(_repeated_query, name, source), ours=name != DUCKDB)
+        for name in (SINGLE_CALL, CONTEXT, DUCKDB)
+    ]
+    yield Contest("A further query", "ms", higher_is_better=False, groups=[queries], repeats=9)
 
 
-def _tiny_trial(name: str, source: Path, settings: Settings) -> Sample:
-    output = fresh_output(settings)
-    if name == OURS:
-        command = [*laminar_command(), "shuffle", str(source), "--by", "key", "--out", str(output)]
+def _program(name: str, source: Path, settings: Settings) -> Sample:
+    out = fresh_output(settings)
+    out.mkdir()
+    program = f"import sys; query, source, out = sys.argv[1:]; {PROGRAMS[name]}"
+    command = [sys.executable, "-c", program, QUERY, str(source), str(out)]
+    finished = run_command(command, timeout_seconds=TRIAL_TIMEOUT_SECONDS)
+    total = finished.stdout or sum(pq.read_table(out / "rows")["k"].to_pylist())
+    _check(name, int(total))
+    return Sample(finished.seconds)
+
+
+@contextmanager
+def _repeated_query(name: str, source: Path) -> Iterator[Trial]:
+    inputs = {"t": source}
+    if name == DUCKDB:
+        with duckdb.connect() as connection:
+            connection.read_parquet(str(source)).create_view("t")
+            yield partial(_timed, name, lambda: connection.sql(QUERY).to_arrow_table())
+    elif name == CONTEXT:
+        with laminar.Context(inputs) as context:
+            yield partial(_timed, name, lambda: context.sql(QUERY).read_all())
     else:
-        output.mkdir()
-        command = [
-            sys.executable,
-            "-c",
-            COPY.format(READS[name]),
-            str(source),
-            str(output / source.name),
-        ]
-    seconds = run_command(command, timeout_seconds=TRIAL_TIMEOUT_SECONDS).seconds
-    verify(name, output, f"from {scan(source.parent)}")
-    return Sample(seconds)
+        yield partial(_timed, name, lambda: laminar.sql(QUERY, inputs).read_all())
+
+
+def _timed(name: str, query: Callable[[], pa.Table]) -> Sample:
+    started = time.perf_counter()
+    result = query()
+    elapsed_s = time.perf_counter() - started
+    _check(name, result[0][0].as_py())
+    return Sample(1000 * elapsed_s)
+
+
+def _check(name: str, total: int) -> None:
+    if total != TOTAL:
+        raise ChildError(f"{name} has the sum {total}, instead of {TOTAL}")

@@ -65,7 +65,8 @@ def test_the_pages_and_the_readme_are_those_of_the_saved_results():
         assert "No result" not in text
         if path.parent.name == "benchmarks":
             assert not re.search(r"\b(targets?|(earlier|previous) release)\b", text)
-    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 12
+            assert all(line.count(" | ") < 8 for line in text.splitlines()), path.name
+    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 13
 
 
 @pytest.mark.slow
