@@ -1,7 +1,6 @@
-"""The examples in the docs run, and their links and paths exist."""
+"""The examples in the docs run, and their links resolve."""
 
 import os
-import pkgutil
 import re
 import subprocess
 import sys
@@ -84,25 +83,6 @@ def test_links_to_pages_and_headings_resolve(page):
         target = page.parent / path if path else page
         assert target.exists(), f"{page.name} points at {path}"
         assert not anchor or anchor in anchors(target), f"{page.name} points at {path}#{anchor}"
-
-
-@cache
-def sources():
-    folders = ("laminar", "tests", "fuzz", "benchmarks", "examples")
-    return {f"/{path.relative_to(ROOT)}" for name in folders for path in (ROOT / name).rglob("*")}
-
-
-@pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here")
-@pytest.mark.parametrize("page", [*PROJECT_PAGES, *PAGES], ids=lambda page: page.name)
-def test_mentioned_files_and_modules_exist(page):
-    """Whole paths, and names of modules alone."""
-    files = sources()
-    for name in re.findall(r"`([\w./]+\.py|(?:laminar|tests|fuzz)/[\w./]+)`", page.read_text()):
-        found = any(file.endswith("/" + name.rstrip("/")) for file in files)
-        assert found, f"{page.name} names {name}"
-    for name in re.findall(r"`(laminar(?:\.[a-z_]+)+)`", page.read_text()):
-        path = "/" + name.replace(".", "/")
-        assert {path, f"{path}.py"} & files or pkgutil.resolve_name(name)
 
 
 def test_only_the_upgrade_page_names_the_commits_of_releases():

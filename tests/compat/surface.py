@@ -125,7 +125,7 @@ def _results(path, declaration, seen):
             yield from _members(path, cls, seen, returned=True)
 
 
-def _python_api():
+def python_api():
     exports = {
         f"{module.__name__}:{name}": getattr(module, name)
         for module in _public_modules()
@@ -254,5 +254,5 @@ def breaks(record):
 
 
 if __name__ == "__main__":
-    facts = dict([*_python_api(), *_interfaces()])
+    facts = dict([*python_api(), *_interfaces()])
     sys.stdout.writelines(f"{fact}\t{facts[fact]}".rstrip() + "\n" for fact in sorted(facts))
