@@ -8,8 +8,9 @@ page header.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
 from typing import Any, Final, TypeAlias
+
+from laminar.support.varint import decode_varint, encode_varint
 
 Struct: TypeAlias = dict[int, tuple[int, bytes]]
 """The wire type and the encoded value of each field, by field id."""
@@ -66,7 +67,7 @@ def around_rows(footer: bytes) -> tuple[bytes, bytes] | None:
 def rows_of_single_group(footer: bytes, start: int) -> int | None:
     """The row count at ``start``, unless the file has several row groups."""
     data = footer[start : start + 16].ljust(32, b"\0")
-    zigzag, at = varint(data, 1)
+    zigzag, at = decode_varint(data, 1)
     is_single = (data[0], data[at], data[at + 1]) == (16 | _I64, 16 | _LIST, 16 | _STRUCT)
     return zigzag >> 1 if is_single and not zigzag & 1 else None
 
@@ -140,16 +141,6 @@ def _sized(value: bytes) -> bytes:
     return encode_varint(len(value)) + value
 
 
-@lru_cache(maxsize=1024)
-def encode_varint(number: int) -> bytes:
-    """Encode seven bits per byte, lowest first. The high bit says that another byte follows."""
-    prefix = bytearray()
-    while number > 0x7F:
-        prefix.append(number & 0x7F | 0x80)
-        number >>= 7
-    return bytes([*prefix, number])
-
-
 def decode(encoded: bytes) -> Struct:
     """The fields of one struct."""
     return decode_at(encoded, 0)[0]
@@ -171,7 +162,7 @@ def integer(fields: Struct, number: int) -> int | None:
     """The value of an integer field, if it is set."""
     if number not in fields:
         return None
-    zigzag = varint(fields[number][1], 0)[0]
+    zigzag = decode_varint(fields[number][1], 0)[0]
     return (zigzag >> 1) ^ -(zigzag & 1)
 
 
@@ -198,13 +189,13 @@ def _field_header(data: bytes, at: int, previous: int) -> tuple[int, int, int]:
     step, kind = divmod(data[at], 16)
     if step or not kind:
         return previous + step, kind, at + 1
-    zigzag, at = varint(data, at + 1)
+    zigzag, at = decode_varint(data, at + 1)
     return zigzag >> 1, kind, at
 
 
 def _list_header(data: bytes, at: int) -> tuple[int, int, int]:
     size, kind = divmod(data[at], 16)
-    size, at = varint(data, at + 1) if size == 15 else (size, at + 1)
+    size, at = decode_varint(data, at + 1) if size == 15 else (size, at + 1)
     return size, kind, at
 
 
@@ -215,10 +206,10 @@ def _end(data: bytes, at: int, kind: int) -> int:
         return at + 1
     if kind == _STRUCT:
         while kind := data[at] & 15:
-            at = _end(data, at + 1 if data[at] > 15 else varint(data, at + 1)[1], kind)
+            at = _end(data, at + 1 if data[at] > 15 else decode_varint(data, at + 1)[1], kind)
         return at + 1
     if kind == _BINARY:
-        return sum(varint(data, at))
+        return sum(decode_varint(data, at))
     if kind in (_LIST, _SET):
         size, element, at = _list_header(data, at)
         if size > len(data):
@@ -229,12 +220,3 @@ def _end(data: bytes, at: int, kind: int) -> int:
     if kind not in _FIXED_BYTES:
         raise ValueError(f"unsupported Thrift type {kind}")
     return at + _FIXED_BYTES[kind]
-
-
-def varint(data: bytes, at: int) -> tuple[int, int]:
-    """An unsigned integer of variable length, and the offset after it."""
-    number = shift = 0
-    while (byte := data[at]) & 0x80:
-        number |= (byte & 0x7F) << shift
-        shift, at = shift + 7, at + 1
-    return number | byte << shift, at + 1

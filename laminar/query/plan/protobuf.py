@@ -14,13 +14,12 @@ import dataclasses
 from functools import lru_cache
 from typing import Final
 
-from laminar.io.dialects.thrift import encode_varint
+from laminar.support.varint import decode_varint, encode_varint
 
 # The supported wire types. A field starts with the tag ``number << 3 | wire type``.
 _VARINT: Final = 0
 _LENGTH_DELIMITED: Final = 2
 
-_VARINT_BYTES_MAX: Final = 10
 _CACHED_BYTES_MAX: Final = 4096
 
 
@@ -47,10 +46,13 @@ class Message:
         fields: list[tuple[int, int | bytes]] = []
         offset = 0
         while offset < len(data):
-            tag, offset = _read_varint(data, offset)
+            try:
+                tag, offset = decode_varint(data, offset)
+                value_or_length, offset = decode_varint(data, offset)
+            except IndexError:
+                raise ValueError("a varint is truncated") from None
             number = tag >> 3
             wire_type = tag & 7
-            value_or_length, offset = _read_varint(data, offset)
             if wire_type == _VARINT:
                 fields.append((number, value_or_length))
                 continue
@@ -101,7 +103,7 @@ class Message:
         packed_values = b"".join(self.repeated(number))
         offset = 0
         while offset < len(packed_values):
-            value, offset = _read_varint(packed_values, offset)
+            value, offset = decode_varint(packed_values, offset)
             values.append(value)
         return values
 
@@ -138,7 +140,7 @@ def signed(value: int) -> int:
 
 def first_field(data: bytes) -> int:
     """Return the number of a message's first field, even if that is a float; 0 without fields."""
-    return _read_varint(data, 0)[0] >> 3 if data else 0
+    return decode_varint(data, 0)[0] >> 3 if data else 0
 
 
 # A wide table has several messages for each column, which must not evict each other.
@@ -156,15 +158,3 @@ def _to_wire_value(value: int | bytes | str | Message) -> int | bytes:
     if isinstance(value, str | Message):
         return value.encode()
     return value
-
-
-def _read_varint(data: bytes, start: int) -> tuple[int, int]:
-    """Return the varint at ``start``, and the offset after it."""
-    if start < len(data) and data[start] < 0x80:
-        return data[start], start + 1
-    value = 0
-    for index, byte in enumerate(data[start : start + _VARINT_BYTES_MAX]):
-        value |= (byte & 0x7F) << (7 * index)
-        if byte < 0x80:
-            return value, start + index + 1
-    raise ValueError("a varint is truncated")

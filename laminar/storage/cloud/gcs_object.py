@@ -20,6 +20,7 @@ from laminar.storage.cloud.conditional_object import ConditionalObject, Version,
 from laminar.storage.cloud.failures import by_words
 from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
 from laminar.storage.cloud.tokens import google_headers
+from laminar.support.varint import encode_varint
 
 _tagging_downloads: set[str] = set()
 """The buckets whose downloads from the JSON API were seen to have the tag of the metadata."""
@@ -136,14 +137,10 @@ def names_generation(tag: str, generation: str | None) -> bool:
     not promise that; another format costs a request for the metadata after each range.
     """
     try:
-        message, number = b64decode(tag, validate=True), int(generation or "")
+        message, field = b64decode(tag, validate=True), encode_varint(int(generation or ""))
     except ValueError:
         return False
-    field = bytearray(b"\x08")
-    while number >> 7 > 0:
-        field.append(number & 0x7F | 0x80)
-        number >>= 7
-    return message.startswith(bytes([*field, number & 0x7F]) + b"\x10")
+    return message.startswith(b"\x08" + field + b"\x10")
 
 
 def _version(resource: Any) -> Version:

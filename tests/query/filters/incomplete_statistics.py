@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from laminar.io.dialects import thrift
 from laminar.io.read.parquet.footer import with_trailer
+from laminar.support.varint import decode_varint, encode_varint
 from tests.query.workers import rows_of, run
 
 GROUP_ROWS = 2048
@@ -62,11 +63,11 @@ CHUNKS, METADATA, STATISTICS = 1, 3, 12
 
 
 def _sized(value):
-    return BINARY, thrift.encode_varint(len(value)) + value
+    return BINARY, encode_varint(len(value)) + value
 
 
 def _unsized(field):
-    return field[1][thrift.varint(field[1], 0)[1] :]
+    return field[1][decode_varint(field[1], 0)[1] :]
 
 
 def _loosen(statistics, name):

@@ -13,6 +13,7 @@ import pyarrow as pa
 from laminar.io.dialects import thrift
 from laminar.io.read.parquet.footer import chunk_start
 from laminar.io.read.parquet.pages import leading_integers
+from laminar.support.varint import decode_varint
 
 HEADER_READS_BYTES: Final = (1 << 10, 64 << 10, 16 << 20)
 """A page header is short, unless it has long statistics. The last size is Arrow's limit."""
@@ -120,7 +121,7 @@ def _count_zeros(levels: bytes, width: int, values: int, enough: int) -> int:
     """Levels of ``width`` bits are stored in runs, which repeat one level or pack groups of 8."""
     zeros = position = 0
     while values > 0 and zeros < enough:
-        header, position = thrift.varint(levels, position)
+        header, position = decode_varint(levels, position)
         length, is_packed = divmod(header, 2)
         count = min(values, 8 * length if is_packed else length)
         if is_packed:

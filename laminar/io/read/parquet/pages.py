@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
-from laminar.io.dialects.thrift import varint
+from laminar.support.varint import decode_varint
 
 SMALL_CHUNK_BYTES: Final = 1 << 20
 """Column chunks up to this size are assumed to be one page: they rarely have more."""
@@ -77,6 +77,6 @@ def leading_integers(header: bytes, position: int) -> tuple[list[int], int]:
     """The consecutive 32-bit fields at ``position`` of a Thrift struct, and where they end."""
     numbers = []
     while header[position : position + 1] == _I32_FIELD:
-        number, position = varint(header, position + 1)
+        number, position = decode_varint(header, position + 1)
         numbers.append(number >> 1)  # zigzag: none is negative
     return numbers, position
