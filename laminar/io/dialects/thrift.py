@@ -160,10 +160,7 @@ def encode(structs: Sequence[Struct]) -> bytes:
 
 def integer(fields: Struct, number: int) -> int | None:
     """The value of an integer field, if it is set."""
-    if number not in fields:
-        return None
-    zigzag = decode_varint(fields[number][1], 0)[0]
-    return (zigzag >> 1) ^ -(zigzag & 1)
+    return _signed(fields[number][1], 0)[0] if number in fields else None
 
 
 def _header_of(number: int, kind: int, previous: int) -> bytes:
@@ -183,6 +180,26 @@ def decode_at(data: bytes, at: int) -> tuple[Struct, int]:
         fields[number] = kind, data[at:end]
         number, kind, at = _field_header(data, end, number)
     return fields, at
+
+
+def leading_integers(data: bytes, at: int) -> tuple[dict[int, int], int, int]:
+    """The 32-bit fields with which a struct starts, by id, and the id of the next field."""
+    integers = {}
+    number, kind, at = _field_header(data, at, 0)
+    while kind == _I32:
+        integers[number], at = _signed(data, at)
+        number, kind, at = _field_header(data, at, number)
+    return integers, number, at
+
+
+def struct_end(data: bytes, at: int) -> int:
+    """The end of a struct. Raises ``IndexError`` if it is incomplete."""
+    return _end(data, at, _STRUCT)
+
+
+def _signed(data: bytes, at: int) -> tuple[int, int]:
+    zigzag, at = decode_varint(data, at)
+    return (zigzag >> 1) ^ -(zigzag & 1), at
 
 
 def _field_header(data: bytes, at: int, previous: int) -> tuple[int, int, int]:

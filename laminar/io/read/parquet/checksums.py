@@ -12,14 +12,12 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.io.dialects import thrift
 from laminar.io.read.file_facts import READ_ERRORS, damaged, unreadable
 from laminar.io.read.parquet.footer import MAGIC, chunk_ranges, chunk_start, groups_of
-from laminar.io.read.parquet.page_scan import read_header
+from laminar.io.read.parquet.page_headers import read_page
 
 FIRST_PAGE: Final = len(MAGIC)
 READ_BYTES: Final = 1 << 20
-_STORED_SIZE, _CHECKSUM = 3, 4
 
 
 def verify(path: str, columns: Collection[str], offsets: range | None = None) -> None:
@@ -50,25 +48,22 @@ def verify_chunks(path: str, name: str, chunks: Sequence[range]) -> None:
             raise damaged(name)
 
 
-def _has_checksums(file: pa.NativeFile, page: int) -> bool:
+def _has_checksums(file: pa.NativeFile, offset: int) -> bool:
     """Writers set all or none."""
-    header = read_header(file, page)
-    return header is not None and _CHECKSUM in header[0]
+    page = read_page(file, offset)
+    return page is not None and page.checksum is not None
 
 
 def _is_intact(file: Any, chunk: range) -> bool:
     position = chunk.start
     while position < chunk.stop:
-        if (header := read_header(file, position)) is None:
+        page = read_page(file, position)
+        if page is None or not 0 <= page.stored_bytes <= file.size() - page.start:
             return False
-        fields, start = header
-        size, expected = thrift.integer(fields, _STORED_SIZE), thrift.integer(fields, _CHECKSUM)
-        if size is None or not 0 <= size <= file.size() - start:
-            return False
-        position, found = start + size, 0
-        if expected is not None:
-            for offset in range(start, position, READ_BYTES):
+        position, found = page.start + page.stored_bytes, 0
+        if page.checksum is not None:
+            for offset in range(page.start, position, READ_BYTES):
                 found = zlib.crc32(file.read_at(min(READ_BYTES, position - offset), offset), found)
-            if found != expected % 2**32:
+            if found != page.checksum:
                 return False
     return True

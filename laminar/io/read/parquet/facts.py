@@ -20,7 +20,8 @@ from laminar.io.read.parquet.footer import (
     read_metadata,
     selectable,
 )
-from laminar.io.read.parquet.pages import HEADER_BYTES, page_header, pages_of
+from laminar.io.read.parquet.page_headers import HEADER_START_BYTES, peek_page
+from laminar.io.read.parquet.pages import pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.parquet.writers import (
     columns_with_wrong_bounds,
@@ -230,10 +231,10 @@ def _repeated_bytes(opened: InputFile, groups: list[Any], read: Collection[str])
     if repeated:
         if opened.remote:
             offsets = (chunk.dictionary_page_offset for chunk in repeated)
-            opened.remote.prefetch(range(offset, offset + HEADER_BYTES) for offset in offsets)
+            opened.remote.prefetch(range(offset, offset + HEADER_START_BYTES) for offset in offsets)
         with opened.open() as file:
             for chunk in repeated:
-                header = page_header(file, chunk.dictionary_page_offset)
+                header = peek_page(file, chunk.dictionary_page_offset)
                 size += header.size_bytes / max(1, header.values)
     return size
 

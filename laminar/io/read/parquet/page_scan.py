@@ -6,23 +6,16 @@ Nothing here reports damage: a result is then incomplete or None, and Arrow's re
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.io.dialects import thrift
 from laminar.io.read.parquet.footer import chunk_start
-from laminar.io.read.parquet.pages import leading_integers
+from laminar.io.read.parquet.page_headers import Page, read_page
 from laminar.support.varint import decode_varint
-
-HEADER_READS_BYTES: Final = (1 << 10, 64 << 10, 16 << 20)
-"""A page header is short, unless it has long statistics. The last size is Arrow's limit."""
 
 CONTENT_BYTES_MAX: Final = 32 << 20
 
-_SIZE, _STORED_SIZE, _DATA, _DICTIONARY, _DATA_V2 = 2, 3, 5, 7, 8
-_VALUES, _ENCODING, _ROWS_V2, _ENCODING_V2 = range(4)
-_INDEX_ENCODINGS: Final = (2, 8)
 _CODECS: Final = {
     "SNAPPY": "snappy",
     "GZIP": "gzip",
@@ -33,67 +26,22 @@ _CODECS: Final = {
 }
 
 
-class Page(NamedTuple):
-    """What the header of a page says."""
-
-    stored: range
-    """The page's bytes in the file, after the header."""
-    size_bytes: int
-    """The decompressed size."""
-    values: int
-    rows: int | None
-    """Only version 2 of data pages states them."""
-    is_dictionary: bool
-    has_indices: bool
-
-
-def read_header(file: Any, offset: int) -> tuple[thrift.Struct, int] | None:
-    """The fields of the page header at ``offset`` and where it ends; None if there is none."""
-    for size in HEADER_READS_BYTES:
-        try:
-            fields, length = thrift.decode_at(file.read_at(size, offset), 0)
-        except IndexError:
-            continue
-        except (ValueError, OverflowError, RecursionError):
-            return None
-        return fields, offset + length
-    return None
-
-
 def scan_pages(file: Any, chunk: Any) -> Iterator[Page]:
     """The pages of a ``pyarrow.parquet.ColumnChunkMetaData``, up to the first invalid one."""
     position = chunk_start(chunk)
     end = position + chunk.total_compressed_size
-    while position < end and (header := read_header(file, position)):
-        try:
-            page = _page(*header)
-        except (LookupError, ValueError, RecursionError):
-            return
-        if page.size_bytes < 0 or not page.stored.start <= page.stored.stop <= end:
+    while position < end and (page := read_page(file, position)):
+        position = page.start + page.stored_bytes
+        if page.size_bytes < 0 or not page.start <= position <= end:
             return
         yield page
-        position = page.stored.stop
-
-
-def _page(fields: thrift.Struct, start: int) -> Page:
-    (kind,) = fields.keys() & {_DATA, _DICTIONARY, _DATA_V2}
-    inner, _ = leading_integers(fields[kind][1], 0)
-    encoding = inner[_ENCODING_V2 if kind == _DATA_V2 else _ENCODING]
-    return Page(
-        stored=range(start, start + (thrift.integer(fields, _STORED_SIZE) or 0)),
-        size_bytes=thrift.integer(fields, _SIZE) or 0,
-        values=inner[_VALUES],
-        rows=inner[_ROWS_V2] if kind == _DATA_V2 else None,
-        is_dictionary=kind == _DICTIONARY,
-        has_indices=kind != _DICTIONARY and encoding in _INDEX_ENCODINGS,
-    )
 
 
 def content_of(file: Any, chunk: Any, page: Page) -> bytes | None:
     """A dictionary page or a data page of version 1, unless it is large or has a legacy codec."""
     if page.size_bytes > CONTENT_BYTES_MAX:
         return None
-    content: bytes = file.read_at(len(page.stored), page.stored.start)
+    content: bytes = file.read_at(page.stored_bytes, page.start)
     if chunk.compression != "UNCOMPRESSED":
         decompress: Any = pa.decompress
         try:

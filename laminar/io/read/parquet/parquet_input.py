@@ -19,7 +19,7 @@ from laminar.io.nested import is_text, leaf_arrays, leaf_count, leaves, walk
 from laminar.io.read.parquet.batch_sizes import BatchSizes, sized_batches
 from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with_stored_schema
 from laminar.io.read.parquet.footer import chunks_of, groups_of
-from laminar.io.read.parquet.pages import page_header
+from laminar.io.read.parquet.page_headers import peek_page
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
 
 DIRECT_ROWS_MIN: Final = 4096
@@ -165,7 +165,7 @@ class ParquetInput:
             return False
         for chunk in chunks_of(self.metadata.row_group(group)):
             if chunk.path_in_schema in sizes and chunk.has_dictionary_page:
-                header = page_header(self._raw, chunk.dictionary_page_offset)
+                header = peek_page(self._raw, chunk.dictionary_page_offset)
                 if header.values != sizes[chunk.path_in_schema]:
                     return True
         return False
