@@ -14,7 +14,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import child_arrays, replace_dictionaries
+from laminar.arrow.nested_types import physical_children, replace_dictionaries
 
 
 def dictionaries_in(array: Any) -> Iterator[Any]:
@@ -25,7 +25,7 @@ def dictionaries_in(array: Any) -> Iterator[Any]:
     elif pat.is_dictionary(kind):
         yield array.dictionary
     else:
-        for child in child_arrays(array):
+        for child in physical_children(array):
             yield from dictionaries_in(child)
 
 
@@ -83,7 +83,7 @@ def _restored(array: Any, kind: Any, dictionaries: Iterator[Any], check_bounds: 
         return pa.DictionaryArray.from_buffers(kind, len(array), array.buffers(), values)
     children = [
         _restored(child, kind.field(index).type, dictionaries, check_bounds)
-        for index, child in enumerate(child_arrays(array))
+        for index, child in enumerate(physical_children(array))
     ]
     buffers = array.buffers()[: kind.num_buffers]
     return pa.Array.from_buffers(kind, len(array), buffers, children=children)

@@ -24,8 +24,12 @@ def any_type(kind: pa.DataType, wanted: Callable[[pa.DataType], bool]) -> bool:
     return count > 0 and any(any_type(kind.field(index).type, wanted) for index in range(count))
 
 
-def child_arrays(array: Any) -> list[Any]:
-    """The array of each field of the type of ``array``."""
+def physical_children(array: Any) -> list[Any]:
+    """The array of each field of the type of ``array``, as it is stored.
+
+    A sliced list keeps the values of all its rows, and a null struct keeps the values of its
+    fields. :func:`laminar.io.nested.logical_children` has only the values that a reader sees.
+    """
     kind = array.type
     if pat.is_struct(kind) or pat.is_union(kind):
         return [array.field(index) for index in range(kind.num_fields)]

@@ -21,7 +21,7 @@ import pyarrow.types as pat
 from laminar.arrow.codec import size_of
 from laminar.arrow.dictionaries import dictionaries_in, with_distinct_codes
 from laminar.arrow.fixed_schema import POLARS_ENUM
-from laminar.arrow.nested_types import any_type, child_arrays
+from laminar.arrow.nested_types import any_type, physical_children
 from laminar.partition.gather import bitmap_of, buffer_of, gather, valid_rows
 
 WHOLE_BYTES: Final = 4 << 10
@@ -113,7 +113,7 @@ def _with_pruned_children(array: Any, whole_bytes: int, kept: int) -> Any:
     copy: Any = gather(array, np.arange(len(array)))  # a slice has the children of its parent
     children = [
         pruned_array(child, kind.field(index), whole_bytes, kept)
-        for index, child in enumerate(child_arrays(copy))
+        for index, child in enumerate(physical_children(copy))
     ]
     buffers = copy.buffers()[: kind.num_buffers]
     return pa.Array.from_buffers(kind, len(copy), buffers, copy.null_count, children=children)

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import any_type, child_arrays, replace_dictionaries
+from laminar.arrow.nested_types import any_type, physical_children, replace_dictionaries
 from laminar.partition.gather import gather
 from laminar.support.schema_cache import once_per_schema
 
@@ -99,7 +99,8 @@ def _with_type(array: Any, kind: Any) -> Any:
         values = array.dictionary.view(kind.value_type)
         return pa.DictionaryArray.from_arrays(array.indices, values, ordered=kind.ordered)
     children = [
-        _with_type(child, kind.field(index).type) for index, child in enumerate(child_arrays(array))
+        _with_type(child, kind.field(index).type)
+        for index, child in enumerate(physical_children(array))
     ]
     buffers = array.buffers()[: kind.num_buffers]
     return pa.Array.from_buffers(kind, len(array), buffers, array.null_count, children=children)

@@ -137,8 +137,12 @@ def map_leaves(schema: pa.Schema, change: Callable[[int, Field], Field]) -> pa.S
     return map_fields(schema, visit)
 
 
-def child_arrays(array: Any) -> Sequence[Any]:
-    """The values of each of :func:`children`. Fields of a null struct are null, if they can be."""
+def logical_children(array: Any) -> Sequence[Any]:
+    """The values of each of :func:`children`, in the rows of ``array`` only.
+
+    Fields of a null struct are null, if they can be. For the arrays as they are stored, see
+    :func:`laminar.arrow.nested_types.physical_children`.
+    """
     if pa.types.is_map(array.type):
         start, stop = array.offsets[0].as_py(), array.offsets[-1].as_py()
         return list(array.values[start:stop].flatten())
@@ -169,7 +173,7 @@ def leaf_arrays(arrays: Iterable[Any]) -> Iterator[Any]:
         if isinstance(array, pa.ExtensionArray):
             yield from leaf_arrays([array.storage])
         elif array.type.num_fields:
-            yield from leaf_arrays(child_arrays(array))
+            yield from leaf_arrays(logical_children(array))
         else:
             yield array
 

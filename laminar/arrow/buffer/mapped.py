@@ -14,7 +14,7 @@ from typing import IO, Any
 
 import pyarrow as pa
 
-from laminar.arrow.nested_types import child_arrays
+from laminar.arrow.nested_types import physical_children
 from laminar.arrow.row_sizes import MEASURED_ROWS_MAX, bounded_slices
 
 
@@ -53,7 +53,7 @@ class MappedFile:
             array.validate(full=True)
         elif pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_struct(kind):
             _without_children(array).validate(full=True)
-            for child in child_arrays(array):
+            for child in physical_children(array):
                 self._validate(child, bytes_max)
         elif _has_items(kind):
             array.validate(full=True)

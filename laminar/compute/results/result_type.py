@@ -23,9 +23,9 @@ from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import (
     Field,
     FieldPath,
-    child_arrays,
     children,
     leaves,
+    logical_children,
     map_child_arrays,
     map_children,
     map_fields,
@@ -197,7 +197,7 @@ def _valueless_paths(path: FieldPath, array: Any) -> Iterator[FieldPath]:
         for own_path, _ in walk([pa.field(path[-1], array.type)]):
             yield (*path[:-1], *own_path)
     elif array.type.num_fields:
-        for name, child in zip(children(array.type), child_arrays(array), strict=False):
+        for name, child in zip(children(array.type), logical_children(array), strict=False):
             yield from _valueless_paths((*path, name), child)
 
 
@@ -219,7 +219,7 @@ def _retyped_array(array: Any, field: Field) -> Any:
         return pa.array(array.to_pylist(), kind)
     if not _have_same_layout(array.type, kind):
         return cast(array, kind)  # a file has stored the values in another type
-    inner = dict(zip(children(kind).values(), child_arrays(array), strict=True))
+    inner = dict(zip(children(kind).values(), logical_children(array), strict=True))
 
     def convert(values: Any, child: Field) -> Any:
         """``values`` may include those of other rows, and those below a null."""

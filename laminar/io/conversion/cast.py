@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from laminar.io.conversion.exact import exactly, may_fit
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.variant import unshred
-from laminar.io.nested import Field, child_arrays, children, is_list, map_child_arrays
+from laminar.io.nested import Field, children, is_list, logical_children, map_child_arrays
 from laminar.partition.gather import bitmap_of, valid_rows
 
 # Queries convert every text column, and a wide table's are so short that the overhead counts.
@@ -59,7 +59,7 @@ def _check_required(array: Any, kind: Any) -> None:
     if isinstance(array, pa.ExtensionArray):
         array = array.storage
     inherited = array.null_count if pa.types.is_struct(kind) else 0
-    for name, values in zip(children(array.type), child_arrays(array), strict=False):
+    for name, values in zip(children(array.type), logical_children(array), strict=False):
         if name in wanted:
             if not wanted[name].nullable and values.null_count > inherited:
                 raise pa.ArrowInvalid(f"the required field {name!r} contains nulls")

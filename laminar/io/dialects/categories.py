@@ -11,7 +11,7 @@ import pyarrow as pa
 
 from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
-from laminar.io.nested import Field, FieldPath, child_arrays, children, tag, walk
+from laminar.io.nested import Field, FieldPath, children, logical_children, tag, walk
 
 Categories: TypeAlias = Mapping[FieldPath, Any]
 """The distinct dictionary values of a file's leaves, each an Arrow array in dictionary order."""
@@ -70,7 +70,7 @@ def collect(batches: Iterable[pa.RecordBatch]) -> Categories:
         if is_open(field):
             found[path] = _union([found.get(path, array.dictionary), array.dictionary], field.type)
         fields = children(field.type).items()
-        for (name, child), values in zip(fields, child_arrays(array), strict=False):
+        for (name, child), values in zip(fields, logical_children(array), strict=False):
             visit((*path, name), child, values)
 
     for batch in batches:

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.io.conversion.exact import FLOAT_INTEGER_MAX, double_keeps, significant_digits
-from laminar.io.nested import FieldPath, child_arrays, children, walk
+from laminar.io.nested import FieldPath, children, logical_children, walk
 from laminar.io.read.text.json_parser import Number, values_in
 
 DECIMAL_DIGITS: Final = 38
@@ -182,7 +182,7 @@ def _arrays(table: pa.Table, paths: Collection[FieldPath]) -> Iterator[tuple[Fie
         if path in paths:
             yield path, array
         elif path in parents:
-            for name, child in zip(children(array.type), child_arrays(array), strict=True):
+            for name, child in zip(children(array.type), logical_children(array), strict=True):
                 yield from visit((*path, name), child)
 
     for name, column in zip(table.column_names, table.columns, strict=True):

@@ -15,11 +15,11 @@ from laminar.io.conversion.cast import cast
 from laminar.io.nested import (
     Field,
     FieldPath,
-    child_arrays,
     children,
     decoded_type,
     is_list,
     is_text,
+    logical_children,
     map_fields,
     walk,
 )
@@ -79,7 +79,7 @@ def votes_in(table: pa.Table) -> Votes:
             yield (path, kind), len(array) - array.null_count
         # Arrow's lists of nulls are corrupt, and must not be touched.
         if any(_kind_of(field.type) for field in children(array.type).values()):
-            for name, child in zip(children(array.type), child_arrays(array), strict=True):
+            for name, child in zip(children(array.type), logical_children(array), strict=True):
                 yield from visit((*path, name), child)
 
     votes: Votes = Counter()
