@@ -24,20 +24,20 @@ _SAFE_OPERATORS: Final = (
     *("NotEq", "IsDistinctFrom", "IsNotDistinctFrom", "And", "Or", "StringConcat"),
 )
 _ARITHMETIC: Final = ("Plus", "Minus", "Multiply")
-_SAFE_FUNCTIONS: Final = (
-    *("coalesce", "nullif", "greatest", "least", "isnan", "nanvl", "get_field", "concat", "md5"),
+_SAFE_OPERATORS_WITH_CONSTANTS: Final = ("Modulo", "RegexMatch", "RegexIMatch")
+
+# The corrections use these lists too, for the expressions of the algebra.
+SAFE_FUNCTIONS: Final = (
+    *("isnan", "nanvl", "get_field", "concat", "md5", "contains", "starts_with", "ends_with"),
     *("lower", "upper", "btrim", "ltrim", "rtrim", "left", "right", "replace", "strpos"),
-    *("contains", "starts_with", "ends_with", "character_length"),
 )
-_SAFE_WITH_CONSTANTS: Final = (
-    "substr",
-    "split_part",
-    "regexp_like",
-    "Modulo",
-    "RegexMatch",
-    "RegexIMatch",
-)
-"""Functions and operators that fail only for some values of the operands after the first."""
+"""Functions that cannot fail."""
+SAFE_AFTER_CASTS: Final = ("coalesce", "nullif", "greatest", "least", "make_array")
+"""Functions that fail only in the casts of their operands to a common type."""
+SAFE_ON_TEXT: Final = ("length", "character_length")
+"""Functions that fail only in the cast of bytes to text."""
+SAFE_WITH_CONSTANTS: Final = ("substr", "split_part", "regexp_like")
+"""Functions that fail only for some values of the operands after the first."""
 
 
 def can_fail(expression: Expression, column_types: Sequence[pa.DataType]) -> bool:
@@ -89,12 +89,12 @@ def _operator_can_fail(parsed: Parsed, column_types: Sequence[pa.DataType]) -> b
     if parsed.node is Node.FUNCTION and parsed.message.has(ScalarUdf.FUN_DEFINITION):
         return True  # a user's function
     name = parsed.operator or parsed.function_name
-    if name in _SAFE_WITH_CONSTANTS:
+    if name in SAFE_WITH_CONSTANTS or name in _SAFE_OPERATORS_WITH_CONSTANTS:
         return any(Parsed.of(operand).node is not Node.LITERAL for operand in parsed.operands[1:])
     if name in _ARITHMETIC:
         return _wrapping_type(parsed, column_types) == OTHER_TYPE
-    if name:
-        return name not in _SAFE_OPERATORS and name not in _SAFE_FUNCTIONS
+    if name:  # in a plan, each cast is an expression of its own
+        return name not in (*_SAFE_OPERATORS, *SAFE_FUNCTIONS, *SAFE_AFTER_CASTS, *SAFE_ON_TEXT)
     return parsed.node in (Node.OTHER, Node.NEGATIVE)
 
 

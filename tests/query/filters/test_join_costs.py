@@ -73,6 +73,29 @@ def test_an_expression_that_can_fail_stays_above_the_join_that_guards_it(conditi
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
+    "condition",
+    [
+        "length(bytes) = 1",
+        "character_length(bytes) = 1",
+        "round(tiny, -1) = 10",
+        "make_array(text, id) = [7, 1]",
+    ],
+)
+def test_a_function_that_fails_for_some_types_stays_above_the_join_that_guards_it(
+    condition, tmp_path
+):
+    tiny = pa.array([12, 127], pa.int8())
+    rows = pa.table({"id": [1, 2], "bytes": [b"a", b"\xff"], "tiny": tiny, "text": ["7", "x"]})
+    inputs = {
+        "t": write(rows, tmp_path / "t"),
+        "valid": write(rows.select(["id"])[:1], tmp_path / "valid"),
+    }
+    text = f"select id from (select * from t join valid using (id)) where {condition}"
+    assert rows_of(run(text, inputs, workers=1).table) == [(1,)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
     ("condition", "is_reported"),
     [("a.u < b.u", True), ("a.k = b.k and a.u < b.u", True), ("a.u = b.u and a.k <= b.k", False)],
 )

@@ -10,23 +10,26 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.nested import is_text
+from laminar.io.nested import is_bytes, is_text, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.scalars.casts import CASTS, is_try_cast
-from laminar.query.plan.fallibility import cast_always_succeeds
+from laminar.query.plan.fallibility import (
+    SAFE_AFTER_CASTS,
+    SAFE_FUNCTIONS,
+    SAFE_ON_TEXT,
+    SAFE_WITH_CONSTANTS,
+    cast_always_succeeds,
+)
 
 _INFALLIBLE: Final = (
     *("AND", "OR", "NOT", "IS NULL", "IS NOT NULL", "ISTRUE", "ISNOTTRUE", "ISFALSE", "ISNOTFALSE"),
     *("LIKE", "ILIKE", "||", "TRIM", "POSITION", "CEIL", "FLOOR", "SIGNED", "UNKNOWN", "NESTED"),
-    *("concat", "contains", "ends_with", "starts_with", "length", "lower", "upper", "md5"),
-    *("left", "right", "replace", "strpos", "isnan", "nanvl", "get_field", "make_array", "unnest"),
+    *("unnest", *SAFE_FUNCTIONS),
 )
-_SAFE_WITH_CONSTANTS: Final = ("SUBSTRING", "ACCESS", "round", "regexp_like", "split_part", "~")
-"""Operators that fail only for some values of the arguments after the first."""
-_COERCING: Final = (*ex.COMPARISONS, "IN", "CASE", "coalesce", "nullif", "greatest", "least")
-"""Operators that fail only when they cast their operands to a common type."""
+_SAFE_WITH_CONSTANTS: Final = ("SUBSTRING", "ACCESS", "~", *SAFE_WITH_CONSTANTS)
+_COERCING: Final = (*ex.COMPARISONS, "IN", "CASE", *SAFE_AFTER_CASTS)
 _ARITHMETIC: Final = ("+", "-", "*", "/", "%", "NEGATIVE", "abs")
 _DECIMAL128_DIGITS_MAX: Final = 38
 
@@ -41,6 +44,10 @@ def can_fail(node: Expr, catalog: Catalog) -> bool:
         return False
     if node.op in _SAFE_WITH_CONSTANTS:
         return not all(argument.is_constant for argument in node.args[1:])
+    if node.op in SAFE_ON_TEXT:
+        return is_bytes(storage(catalog.type_of(node.args[0])))
+    if node.op == "round":
+        return _rounding_can_fail(node, catalog)
     if node.op in ("date_part", "date_trunc"):
         return not pat.is_temporal(catalog.type_of(node.args[-1]))
     if node.op in CASTS:
@@ -50,6 +57,16 @@ def can_fail(node: Expr, catalog: Catalog) -> bool:
     if node.op in _ARITHMETIC:
         return _arithmetic_can_fail(node, catalog)
     return True
+
+
+def _rounding_can_fail(node: Expr, catalog: Catalog) -> bool:
+    """Rounding an exact number to tens can overflow, as in ``round(127::tinyint, -1)``."""
+    value, *digits = node.args
+    if not all(count.is_constant for count in digits):
+        return True
+    if all(count.op == "NUMBER" and count.key.isdecimal() for count in digits):
+        return False
+    return not pat.is_floating(catalog.type_of(value))
 
 
 def _coercion_can_fail(node: Expr, catalog: Catalog) -> bool:
