@@ -47,6 +47,8 @@ QUERIES = [
     ("sum(amount)", "amount = '10' and code <> '1.10'", [(20,)], ["code"]),
     ("id", "day = '2026-01-25'", [(3,)], []),
     ("padded", "id = 3", [("007",)], []),
+    ("id", "day = '20260125'", [(3,)], []),
+    ("max(amount)", "(id > 0 or amount > null::text)", [(10,)], []),
     ("count(*), max(amount)", "day <> 'never'", [(3, 10)], ["day"]),
     ("id", "code in (select '1.10')", [(3,)], ["code"]),
     ("id", "code not in (select column1 from (values ('1.10'), ('A')))", [(4,), (5,)], ["code"]),
@@ -328,6 +330,17 @@ def test_a_filter_gets_text_where_it_uses_text(folder, condition, ids, texts):
     _, rows, notes = read_as_job(folder, where=f"year = 2026 and {condition}")
     assert [row["id"] for row in rows] == ids
     assert text_columns(notes) == texts
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("column", ["code", "day"])
+@pytest.mark.parametrize("test", ["= 'A'", "< 'A'", "between '1' and 'A'", "is not null"])
+def test_a_query_and_a_filter_make_the_same_columns_text(folder, column, test):
+    condition = f"year = 2026 and {column} {test}"
+    _, rows, notes = read_as_job(folder, where=condition)
+    outcome = run(f"select id from t where {condition}", {"t": folder}, workers=1)
+    assert sorted(rows_of(outcome.table)) == [(row["id"],) for row in rows]
+    assert text_columns(outcome.notes) == text_columns(notes)
 
 
 @pytest.mark.slow

@@ -41,7 +41,10 @@ _Column = TypeVar("_Column", bound=str | tuple[str, str])
 
 @dataclass(frozen=True, slots=True)
 class TextUses:
-    """The columns that a job uses as text, by their names in lower case."""
+    """The columns that a job uses as text, by their names in lower case.
+
+    Each SQL dialect has a module ``text_uses`` that finds them, and :meth:`texts` decides.
+    """
 
     operands: frozenset[str] = frozenset()
     """The operands of string operators and functions."""
@@ -55,6 +58,20 @@ class TextUses:
     """The columns that are compared with a number. An engine would round text to its type."""
     numerals: frozenset[str] = frozenset()
     """The columns that are ordered by a string such as ``'2026'``, which suits only a number."""
+
+    @classmethod
+    def beside_string(
+        cls, names: frozenset[str], string: str, *, spells_time: bool, is_ordered: bool
+    ) -> TextUses:
+        """The use of columns that meet a constant ``string``: in an ordering, or else as equals.
+
+        ``amount > '5'`` compares numbers, but ``code = '1.10'`` compares text.
+        """
+        if spells_time:
+            return cls(compared=names)
+        if not _spells_number(string):
+            return cls(required=names)
+        return cls(numerals=names) if is_ordered else cls(operands=names)
 
     @property
     def names(self) -> frozenset[str]:
@@ -122,7 +139,7 @@ class TextUses:
         return frozenset(texts.intersection(dirty))
 
 
-def spells_number(text: str) -> bool:
+def _spells_number(text: str) -> bool:
     """Whether an engine can convert ``text`` to a number."""
     try:
         float(text)

@@ -3,12 +3,14 @@
 A *dirty* column has numbers, dates or booleans in the files that are read, and text in skipped
 files; see :mod:`laminar.io.read.dirty_columns`. As numbers, ``1.10`` equals ``1.1``. So if its
 values meet other text or a string function, the query is planned again with that column as text.
+This module finds the uses in the algebra, and ``TextUses.texts`` decides, as it does for a filter.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import cache
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache, reduce
+from operator import or_
 from typing import Final, TypeAlias
 
 import pyarrow as pa
@@ -17,7 +19,7 @@ import pyarrow.types as pat
 from laminar.arrow.nested_types import any_type
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_text, storage
-from laminar.io.read.dirty_columns import spells_number
+from laminar.io.read.dirty_columns import TextUses
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery, case_results
@@ -51,6 +53,8 @@ _EQUALITIES: Final = frozenset(
     | {"array_has", "array_contains", "array_position", "list_has", "list_contains"}
 )
 _ORDERINGS: Final = frozenset(("<", "<=", ">", ">="))
+_COMPARING: Final = _EQUALITIES | _ORDERINGS | _CHOICES
+"""The operators that convert their arguments to a common type."""
 
 
 class UsedAsTextError(Exception):
@@ -65,26 +69,19 @@ def check_text_uses(root: rel.Relation, catalog: Catalog) -> None:
     """Raise :class:`UsedAsTextError` if the bound query uses a dirty column as text."""
     if not catalog.dirty_columns:
         return
-    finder = _Finder(catalog)
-    used: set[Column] = set()
-    numbers: set[Column] = set()
-    required: set[Column] = set()
+    finder, uses = _Finder(catalog), TextUses()
     for relation in rel.walk(root):
         for value in _expressions_of(relation):
             for node in value.walk():
-                used.update(finder.used_as_text(node))
-                numbers.update(finder.beside(node, finder.is_number))
-                required.update(finder.beside(node, finder.is_word))
+                uses = reduce(or_, finder.uses_in(node), uses)
         for _, call in relation.calls if isinstance(relation, rel.Window) else ():
             if call.name in ("lag", "lead"):  # the default follows the value and the offset
-                used.update(finder.beside_text(call.args[::2]))
-    used_names, number_names, required_names = (
-        frozenset(catalog.dirty_columns[column] for column in columns)
-        for columns in (used, numbers, required)
-    )
-    # DataFusion casts text to the type of a number beside it, which fails for '0.5' > 0.
-    if texts := used_names - (number_names - required_names):
-        raise UsedAsTextError(texts)
+                uses = reduce(or_, finder.beside_text(call.args[::2]), uses)
+    dirty = catalog.dirty_columns
+    kinds = {finder.name_of(column): finder.type_of(column) for column in dirty}
+    if texts := uses.texts(kinds, uses.names):
+        columns = (dirty[column] for column in dirty if finder.name_of(column) in texts)
+        raise UsedAsTextError(frozenset(columns))
 
 
 def _expressions_of(relation: rel.Relation) -> list[Expr]:
@@ -106,44 +103,55 @@ class _Finder:
         self._sources = cache(self._find_sources)
         self._has_samples = any(table.is_sample for table in catalog.tables.values())
 
-    def used_as_text(self, node: Expr) -> Iterator[Column]:
-        """The dirty columns that ``node`` itself takes as text."""
-        if node.op in _FIRST_IS_TEXT or node.op in _ALL_ARE_TEXT:
-            for operand in node.args if node.op in _ALL_ARE_TEXT else node.args[:1]:
-                yield from self._sources(operand)
+    def name_of(self, column: Column) -> str:
+        """A name for a dirty column that is the same in all scans of its input."""
+        return repr(self._catalog.dirty_columns[column])
+
+    def uses_in(self, node: Expr) -> Iterator[TextUses]:
+        """The uses of dirty columns by ``node`` itself."""
+        if node.op in _ALL_ARE_TEXT:
+            yield self._as_operands(self._sources_of(node.args))
+        elif node.op in _FIRST_IS_TEXT:
+            yield self._as_operands(self._sources_of(node.args[:1]))
         elif node.op == "string_agg":
-            for operand in _first_argument(node):
-                yield from self._sources(operand)
+            yield self._as_operands(self._sources_of(_first_argument(node)))
         elif node.op in CASTS:
             sources = self._sources(node.args[0])
-            yield from (column for column in sources if self._casts_text(node, column))
+            yield self._as_operands(column for column in sources if self._casts_text(node, column))
         elif isinstance(node, Subquery):
             for pair in zip(node.args, node.relation.columns, strict=False):
                 yield from self.beside_text(pair)
-        elif node.op == "CASE":
-            yield from self.beside_text(case_results(node))
-        elif node.op in _EQUALITIES or node.op in _CHOICES:
-            yield from self.beside_text(node.args)
-        elif node.op in _ORDERINGS:  # amount > '5' compares numbers
-            yield from self.beside_text([arg for arg in node.args if not arg.is_constant])
+        elif node.op in _COMPARING or node.op == "CASE":
+            peers = case_results(node) if node.op == "CASE" else node.args
+            yield from self.beside_text(peers, is_ordered=node.op in _ORDERINGS)
+            others = (peer for peer in peers if not self._sources(peer))
+            columns = self._sources_of(peers)
+            if columns and any(is_number(self.type_of(peer)) for peer in others):
+                yield TextUses(beside_numbers=frozenset(map(self.name_of, columns)))
 
-    def beside(self, node: Expr, is_wanted: Callable[[Expr], bool]) -> frozenset[Column]:
-        """The dirty columns that ``node`` compares or mixes with a value that ``is_wanted``."""
-        if node.op not in {*_EQUALITIES, *_ORDERINGS, *_CHOICES, "CASE"}:
-            return frozenset()
-        values = case_results(node) if node.op == "CASE" else node.args
-        columns = frozenset[Column]().union(*map(self._sources, values))
-        peers = (peer for peer in values if not self._sources(peer))
-        return columns if columns and any(map(is_wanted, peers)) else frozenset()
+    def beside_text(self, peers: Sequence[Expr], *, is_ordered: bool = False) -> Iterator[TextUses]:
+        """The uses of the dirty columns among ``peers``, for each other peer that is text."""
+        columns = self._sources_of(peers)
+        for text in filter(self._has_text, peers) if columns else ():
+            if not text.is_constant:
+                yield self._as_operands(columns)
+                continue
+            string = self._catalog.constant_text(text)
+            if is_ordered and not string:  # a null suits any type
+                continue
+            for column in columns:
+                # DataFusion reads times in many forms, such as 20260105.
+                is_time = pat.is_temporal(self.type_of(column)) and any(map(str.isdigit, string))
+                names = frozenset([self.name_of(column)])
+                yield TextUses.beside_string(
+                    names, string, spells_time=is_time, is_ordered=is_ordered
+                )
 
-    def is_number(self, value: Expr) -> bool:
-        """Whether ``value`` is a number."""
-        return is_number(self._type_of(value))
+    def _as_operands(self, columns: Iterable[Column]) -> TextUses:
+        return TextUses(operands=frozenset(map(self.name_of, columns)))
 
-    def is_word(self, value: Expr) -> bool:
-        """Whether ``value`` is a string that cannot spell a number."""
-        is_string = value.is_constant and self._has_text(value)
-        return is_string and not spells_number(self._catalog.constant_text(value))
+    def _sources_of(self, values: Sequence[Expr]) -> frozenset[Column]:
+        return frozenset().union(*map(self._sources, values))
 
     def _find_sources(self, value: Expr) -> frozenset[Column]:
         """The dirty columns whose values ``value`` may have, unchanged."""
@@ -160,32 +168,21 @@ class _Finder:
             origins = value.args
         elif value.op in _PASS_FIRST:
             origins = _first_argument(value)
-        return frozenset().union(*map(self._sources, origins))
+        return self._sources_of(origins)
 
     def _casts_text(self, cast: Expr, column: Column) -> bool:
         """Whether ``cast`` gives text, or reads a date such as 20260105."""
-        target, source = self._type_of(cast), self._type_of(column)
+        target, source = self.type_of(cast), self.type_of(column)
         return is_text(target) or (pat.is_date(target) and pat.is_integer(source))
-
-    def beside_text(self, peers: Sequence[Expr]) -> Iterator[Column]:
-        """The dirty columns among ``peers``, if another peer is text."""
-        columns = frozenset().union(*map(self._sources, peers))
-        texts = [peer for peer in peers if self._has_text(peer)] if columns else []
-        for column in columns:
-            is_time = pat.is_temporal(self._type_of(column))
-            if any(not (is_time and self._may_spell_time(text)) for text in texts):
-                yield column
 
     def _has_text(self, value: Expr) -> bool:
         if self._has_samples and not value.is_constant:  # it may be text in the sample alone
             return False
-        return any_type(self._type_of(value), lambda kind: is_text(storage(kind)))
+        return any_type(self.type_of(value), lambda kind: is_text(storage(kind)))
 
-    def _type_of(self, value: Expr) -> pa.DataType:
+    def type_of(self, value: Expr) -> pa.DataType:
+        """The type of ``value``, or null if it has none."""
         try:
             return self._catalog.type_of(value)
         except UncheckedError:  # it may become valid once a column within it is text
             return pa.null()
-
-    def _may_spell_time(self, text: Expr) -> bool:
-        return any(map(str.isdigit, self._catalog.constant_text(text)))

@@ -9,7 +9,7 @@ from functools import lru_cache
 from itertools import chain, permutations, product
 from typing import Final, TypeAlias
 
-from laminar.io.read.dirty_columns import TextUses, spells_number
+from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.sql import Engine, Node, SqlError, descendants
 from laminar.io.read.where.string_functions import formatted_as_text, returns_text, takes_text
 
@@ -89,7 +89,8 @@ class TextSearch:
             elif _cast_target(node) == "date":  # DuckDB casts no number to a date
                 uses |= TextUses(compared=self._names([node["child"]]))
             elif operands := _ordered(node):
-                uses |= self._uses_in_order(operands)
+                for string in filter(_is_string, operands):
+                    uses |= _beside_string(self._names(operands), string, is_ordered=True)
             for peers in self._peer_groups(node):
                 uses |= self.uses_among(peers)
         return uses
@@ -112,24 +113,10 @@ class TextSearch:
             strings = list(filter(_is_string, computed)) if are_constants else []
             if any(map(_is_number, computed)):
                 uses |= TextUses(beside_numbers=names)
-            if any(map(_is_word, strings)):
-                uses |= TextUses(required=names)
-            elif not all(map(_spells_time, strings)) or any(map(_computes_text, computed)):
+            if any(map(_computes_text, computed)):
                 uses |= TextUses(operands=names)
-            elif strings:
-                uses |= TextUses(compared=names)
-        return uses
-
-    def _uses_in_order(self, operands: Sequence[Node]) -> TextUses:
-        """``amount > '5'`` compares numbers, but a string may not fit the type of the column."""
-        uses, names = TextUses(), self._names(operands)
-        for string in filter(_is_string, operands):
-            if _is_word(string):
-                uses |= TextUses(required=names)
-            elif _spells_time(string):
-                uses |= TextUses(compared=names)
-            else:
-                uses |= TextUses(numerals=names)
+            for string in strings:
+                uses |= _beside_string(names, string, is_ordered=False)
         return uses
 
     def _peer_groups(self, node: Node) -> list[Sequence[Sequence[Term]]]:
@@ -289,13 +276,15 @@ def _is_number(node: Node) -> bool:
     return _function(node) in _ARITHMETIC or _NUMBER_TYPES.fullmatch(_cast_target(node)) is not None
 
 
-def _is_word(string: Node) -> bool:
-    return not (spells_number(string["literal"].get("text", "")) or _spells_time(string))
-
-
-def _spells_time(string: Node) -> bool:
-    """Whether ``string`` starts with a date or a time of day."""
+def _beside_string(names: frozenset[str], string: Node, *, is_ordered: bool) -> TextUses:
     text = string["literal"].get("text", "")
+    return TextUses.beside_string(
+        names, text, spells_time=_spells_time(text), is_ordered=is_ordered
+    )
+
+
+def _spells_time(text: str) -> bool:
+    """Whether ``text`` starts with a date or a time of day."""
     if (match := _DATE.match(text)) is None:
         return _TIME_OF_DAY.match(text) is not None
     try:
