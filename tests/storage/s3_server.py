@@ -28,6 +28,7 @@ class S3Server(ThreadingHTTPServer):
         self.objects = {}
         self.faults = []
         self.resets = []
+        self.signatures = []
         self.lock = threading.Lock()
 
     def __enter__(self):
@@ -51,6 +52,7 @@ class _Handler(BaseHTTPRequestHandler):
         if not super().parse_request():
             return False
         with self.server.lock:
+            self.server.signatures.append(self.headers["Authorization"])
             self.reset = self.server.resets.pop(0) if self.server.resets else None
         if self.reset == "before":
             self.reset_connection()

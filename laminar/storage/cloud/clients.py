@@ -11,13 +11,12 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, StoreError
 from laminar.storage.cloud.aws_settings import (
     CREDENTIALS,
     ENDPOINT,
@@ -31,13 +30,15 @@ from laminar.storage.cloud.azure_account import (
     azure_settings,
     needs_azure_token,
 )
-from laminar.storage.cloud.environment import client_context
-from laminar.storage.cloud.gcs_settings import gcs_settings, needs_google_token
+from laminar.storage.cloud.environment import client_context, is_installed
+from laminar.storage.cloud.gcs_settings import gcs_settings, is_anonymous, needs_google_token
 from laminar.storage.cloud.tokens import (
     azure_token,
     forget_tokens,
+    provide_aws_credentials,
     provide_azure_token,
     provide_google_token,
+    provide_no_token,
 )
 from laminar.support.forks import is_fork
 from laminar.support.redaction import with_escaped_password, without_secrets
@@ -50,8 +51,7 @@ ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
 BUCKET_SCHEMES: Final = tuple(f"{scheme}://" for scheme in ("s3", "gs", *ALIASES, *AZURE_SCHEMES))
 _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 
-_CREDENTIALS_VALID: Final = timedelta(minutes=10)
-"""``botocore`` never returns credentials that expire sooner."""
+_KEY_SETTINGS: Final = ("aws_access_key_id", "azure_storage_account_key", "azure_storage_sas_key")
 
 CLIENTS_MAX: Final = 32
 _TIMEOUTS_S: Final[dict[str, Any]] = {"connect_timeout": 5, "request_timeout": 30}
@@ -212,15 +212,6 @@ def open_obstore(uri: str) -> Any:
     """The ``obstore`` store of ``uri``; it refreshes temporary credentials."""
     from obstore.store import from_url
 
-    def provide() -> dict[str, object]:
-        found = _temporary_credentials(uri)
-        return {
-            "access_key_id": found["aws_access_key_id"],
-            "secret_access_key": found["aws_secret_access_key"],
-            "token": found.get("aws_session_token"),
-            "expires_at": datetime.now(UTC) + _CREDENTIALS_VALID,
-        }
-
     settings = _settings(uri)
     if _is_overridden(settings):  # a store that was given the setting could not be pickled
         raise ConfigError(
@@ -231,20 +222,44 @@ def open_obstore(uri: str) -> Any:
     http = [settings.pop(name) for name in list(settings) if name.endswith("allow_http")]
     # A copy of the store on another machine must find the credentials of that machine.
     settings.pop("google_application_credentials", None)
+    is_temporary = bool(_temporary_credentials(uri))
     options: dict[str, Any] = {
         "config": settings or None,
         "client_options": {"allow_http": True} if http else None,
         "retry_config": {"max_retries": 0} if uri.lower().startswith(BUCKET_SCHEMES) else None,
-        "credential_provider": provide if _temporary_credentials(uri) else token_provider(uri),
+        "credential_provider": credential_provider(uri, {})
+        if is_temporary
+        else token_provider(uri),
     }
     return from_url(_plain(uri), **options)
 
 
+def credential_provider(uri: str, settings: dict[str, str]) -> Callable[[], Any] | None:
+    """The provider that gives ``obstore`` the identity that Arrow and the service's SDK use.
+
+    None if ``settings`` or the environment have the key itself. Raises
+    :class:`~laminar.errors.StoreError` if the SDK that would find the credentials is missing.
+    """
+    if _is_gcs(uri):
+        return provide_no_token if is_anonymous(uri) else provide_google_token
+    if not settings.keys().isdisjoint(_KEY_SETTINGS):
+        return None
+    if _is_azure(uri):
+        sdk, provider = "azure.identity", provide_azure_token
+    elif os.environ.get("AWS_ACCESS_KEY_ID"):
+        return None
+    else:
+        sdk, provider = "botocore", provide_aws_credentials
+    if not is_installed(sdk):
+        raise StoreError(f"without {sdk}, only Arrow can look for credentials")
+    return provider
+
+
 def token_provider(uri: str) -> Callable[[], Any] | None:
-    """The credential provider of :func:`open_obstore` on Google or Azure, if it needs one."""
-    if is_azure_account(uri) and needs_azure_token(azure_place(uri)):
-        return provide_azure_token
-    return provide_google_token if _is_gcs(uri) and needs_google_token(uri) else None
+    """The provider for a store on Google or Azure, unless ``obstore`` finds the identity itself."""
+    on_azure = is_azure_account(uri) and needs_azure_token(azure_place(uri))
+    on_google = _is_gcs(uri) and needs_google_token(uri)
+    return credential_provider(uri, {}) if on_azure or on_google else None
 
 
 def delta_options(location: str) -> dict[str, Any]:

@@ -17,12 +17,12 @@ from typing import Any, Final
 from urllib.parse import parse_qs
 
 from laminar.errors import StoreError
-from laminar.storage.cloud.aws_settings import CREDENTIALS
-from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, azure_place, azure_settings
+from laminar.storage.cloud.azure_account import DOMAIN, azure_place, azure_settings
 from laminar.storage.cloud.clients import (
     CLIENTS_MAX,
     arrow_filesystem,
     claim_obstore,
+    credential_provider,
     divided,
     is_azure_account,
     obstore_agrees,
@@ -33,12 +33,9 @@ from laminar.storage.cloud.conditional_object import ConditionalObject, S3Object
 from laminar.storage.cloud.environment import client_context, is_installed
 from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.gcs_object import GcsObject
-from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
+from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint
 from laminar.storage.cloud.tokens import (
     TokenError,
-    provide_azure_token,
-    provide_google_token,
-    provide_no_token,
 )
 
 _ODD_KEY: Final = re.compile(r"(^|/)\.{0,2}(/|$)|[\x00-\x1f\x7f]")
@@ -91,17 +88,21 @@ def _candidate(uri: str) -> ConditionalObject | None:
     """None if ``obstore`` might reach another object than Arrow does."""
     if is_azure_account(uri):
         place = azure_place(uri)
-        return ConditionalObject(place.container, place.path, partial(_azure_store, place))
+        endpoint = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
+        settings = azure_settings(place) | {"azure_storage_endpoint": endpoint}
+        store = partial(_store, uri, f"az://{place.container}", settings)
+        return ConditionalObject(place.container, place.path, store)
     root, bucket, key = divided(uri)
     if root.startswith("gs://"):
         is_known = parse_qs(root.partition("?")[2]).keys() <= _GCS_OPTIONS
         if not is_known or any(map(os.environ.get, _GCS_EMULATORS)) or not _has_google_libraries():
             return None
-        return GcsObject(root, bucket, key, partial(_gcs_store, root, bucket))
+        settings = {"google_base_url": gcs_endpoint(root) or DEFAULT_ENDPOINT}
+        return GcsObject(root, bucket, key, partial(_store, root, f"gs://{bucket}", settings))
     address = s3_address(uri)
     if address is None or not obstore_agrees(address.settings):
         return None
-    return S3Object(bucket, key, partial(_s3_store, bucket, address.settings))
+    return S3Object(bucket, key, partial(_store, root, f"s3://{bucket}", address.settings))
 
 
 @lru_cache(maxsize=1)
@@ -138,44 +139,17 @@ def _reaches(found: ConditionalObject, uri: str) -> bool:
     return False
 
 
-def _with_credentials(settings: dict[str, str]) -> dict[str, str]:
-    """Without credentials, ``obstore`` would ask the instance, even where that is disabled."""
-    if CREDENTIALS[0] in settings or os.environ.get("AWS_ACCESS_KEY_ID"):
-        return settings
-    if find_spec("botocore") is None:
-        raise StoreError("only Arrow can look for credentials")
-    from laminar.storage.cloud.aws_session import profile_credentials
-
-    found = zip(CREDENTIALS, profile_credentials(), strict=True)
-    return settings | {name: value for name, value in found if value}
-
-
-def _s3_store(bucket: str, settings: dict[str, str]) -> Any:
-    variables = tuple(os.environ.get(name.upper()) for name in CREDENTIALS)
-    return _store(f"s3://{bucket}", tuple(_with_credentials(settings).items()), None, variables)
-
-
-def _azure_store(place: AzurePlace) -> Any:
-    endpoint = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
-    settings = azure_settings(place) | {"azure_storage_endpoint": endpoint}
-    provider = None if place.key or place.token else provide_azure_token
-    if provider:
-        if not is_installed("azure.identity"):
-            raise StoreError("only Arrow can look for credentials")
+def _store(uri: str, url: str, settings: dict[str, str]) -> Any:
+    """The client for the bucket ``url``, with the identity that Arrow has for ``uri``."""
+    # Without a provider, obstore would ask the instance, even where that is disabled.
+    if provider := credential_provider(uri, settings):
         provider()
-    return _store(f"az://{place.container}", tuple(settings.items()), provider, client_context())
-
-
-def _gcs_store(root: str, bucket: str) -> Any:
-    settings = (("google_base_url", gcs_endpoint(root) or DEFAULT_ENDPOINT),)
-    provider = provide_no_token if is_anonymous(root) else provide_google_token
-    provider()
-    return _store(f"gs://{bucket}", settings, provider, None)
+    return _cached_store(url, tuple(settings.items()), provider, client_context())
 
 
 @lru_cache(CLIENTS_MAX)
-def _store(
-    url: str, settings: tuple[tuple[str, str], ...], provider: Any, _variables: object
+def _cached_store(
+    url: str, settings: tuple[tuple[str, str], ...], provider: Any, _context: object
 ) -> Any:
     from obstore.store import from_url
 

@@ -1,4 +1,4 @@
-"""OAuth tokens of Google and Azure, which the clients of a process share.
+"""Temporary credentials of AWS, Google and Azure, which the clients of a process share.
 
 Each service's own library finds the credentials, because ``obstore`` and ``deltalake`` know only
 some kinds. A token is fetched within the request that needs it, and is retried with that request.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from threading import Lock
 from typing import Any, Final
@@ -23,6 +23,8 @@ GOOGLE_SCOPE: Final = "https://www.googleapis.com/auth/devstorage.read_write"
 AZURE_SCOPE: Final = "https://storage.azure.com/.default"
 AZURE_RENEWAL_S: Final = 240
 """A token is renewed so long before it expires. Azure renews only in the last five minutes."""
+_AWS_CREDENTIALS_VALID: Final = timedelta(minutes=10)
+"""``botocore`` never returns credentials that expire sooner."""
 
 
 class TokenError(OSError):
@@ -55,6 +57,15 @@ def provide_no_token() -> Any:
 def provide_azure_token() -> Any:
     """A credential provider for ``obstore``."""
     return _for_one_request(azure_token())
+
+
+def provide_aws_credentials() -> Any:
+    """A credential provider for ``obstore``. Raises :class:`~laminar.errors.StoreError`."""
+    from laminar.storage.cloud.aws_session import profile_credentials
+
+    key, secret, token = profile_credentials()
+    expiry = datetime.now(UTC) + _AWS_CREDENTIALS_VALID
+    return {"access_key_id": key, "secret_access_key": secret, "token": token, "expires_at": expiry}
 
 
 def azure_token() -> str:

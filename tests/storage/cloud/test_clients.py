@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from laminar.errors import StoreError
+from laminar.storage.cloud import conditional_reads
 from laminar.storage.cloud.azure_account import arrow_options, azure_place
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.clients import delta_options, iceberg_properties, open_obstore
@@ -15,6 +16,7 @@ from laminar.storage.cloud.object_store import ObjectStore
 from tests.storage import azurite
 from tests.storage.aws_profiles import only_profile
 from tests.storage.fast_clock import FastClock
+from tests.storage.s3_server import S3Server
 
 
 @pytest.mark.parametrize(
@@ -72,6 +74,23 @@ def test_expiring_credentials_are_refreshed(monkeypatch, tmp_path):
         keys = {"Version": 1, "AccessKeyId": key, "SecretAccessKey": "s", "Expiration": soon}
         (tmp_path / "keys").write_text(json.dumps(keys))
         assert iceberg_properties("s3a://lake/x")["s3.access-key-id"] == key
+
+
+@pytest.mark.parametrize("source", ["profile", "process", "variables", "botocore"])
+def test_reads_are_signed_with_the_key_that_the_sdk_finds(source, monkeypatch, tmp_path):
+    keys = "aws_access_key_id = KEY\naws_secret_access_key = s\n"
+    (tmp_path / "keys").write_text('{"Version": 1, "AccessKeyId": "KEY", "SecretAccessKey": "s"}')
+    profiles = {"profile": keys, "process": f"credential_process = cat {tmp_path}/keys"}
+    only_profile(monkeypatch, tmp_path, profiles.get(source, ""))
+    if source == "variables":
+        monkeypatch.setenv("AWS_ACCESS_KEY_ID", "KEY")
+        monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "s")
+    if source == "botocore":  # like the role of a machine, this is in no profile
+        (tmp_path / ".boto").write_text(f"[Credentials]\n{keys}")
+    with S3Server() as server:
+        uri = f"s3://lake/x?scheme=http&endpoint_override=127.0.0.1:{server.server_port}"
+        assert not list(conditional_reads._candidate(uri).below())
+    assert [signature.split("=")[1].split("/")[0] for signature in server.signatures] == ["KEY"]
 
 
 def test_a_failing_profile_is_named(monkeypatch, tmp_path):
