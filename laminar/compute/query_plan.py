@@ -16,7 +16,7 @@ from laminar.batch.planner.output.result_layout import check_result_types, resul
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query, user_code
 from laminar.compute.map_sql.column_types import restored
-from laminar.compute.map_sql.crossings import Inspection
+from laminar.compute.map_sql.cross_partition import Inspection
 from laminar.compute.map_sql.database import Database
 from laminar.compute.map_sql.plan import QueryPlan
 from laminar.compute.map_sql.relations import Column, Origin, positional

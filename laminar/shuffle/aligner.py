@@ -112,14 +112,14 @@ class BarrierAligner(Generic[Item]):
         self._dismissed: set[NodeId] = set()
         self._runnable: OrderedDict[NodeId, _Input[Item]] = OrderedDict()
         """Inputs that may have an item to process now."""
-        self._current: Barrier | None = None
+        self._aligning: Barrier | None = None
         """The barrier that is being aligned."""
-        self._since = 0.0
-        self._blocked = 0
-        self._over = -1
+        self._started_at = 0.0
+        self._blocked_count = 0
+        self._finished = -1
         """All checkpoints up to and including this one are finished."""
         self._aborted: set[CheckpointId] = set()
-        """Aborted checkpoints newer than ``_over``."""
+        """Aborted checkpoints newer than ``_finished``."""
         self._watermark: int | None = None
         self._departed_watermarks: dict[NodeId, int] = {}
         """The last watermark of each input that has left."""
@@ -218,11 +218,11 @@ class BarrierAligner(Generic[Item]):
         if isinstance(message, Watermark):
             if type(message) is Idle:
                 self._idle_inputs.add(peer)
-                return self._advance()
+                return self._advance_watermark()
             self._idle_inputs.discard(peer)
             if source.watermark is None or message.timestamp > source.watermark:
                 source.watermark = message.timestamp
-            return self._advance()
+            return self._advance_watermark()
         return [(peer, End(self._channel)), *self.leave(peer, now)]
 
     def leave(self, peer: NodeId, now: float) -> list[Aligned]:
@@ -238,13 +238,13 @@ class BarrierAligner(Generic[Item]):
         self._idle_inputs.discard(peer)
         if source.watermark is not None:
             self._departed_watermarks[peer] = source.watermark
-        self._blocked -= source.blocked
+        self._blocked_count -= source.blocked
         if not self._live:
-            if self._current is not None:
-                self._pass(self._current.barrier.checkpoint_id)
-            self._close(now)
+            if self._aligning is not None:
+                self._finish_up_to(self._aligning.barrier.checkpoint_id)
+            self._end_alignment(now)
             return []
-        return (self._advance() if self.ends_advance else []) + self._complete(now)
+        return (self._advance_watermark() if self.ends_advance else []) + self._complete(now)
 
     def _drop(self, source: _Input[Item] | None) -> None:
         if source is not None and source.held:
@@ -261,9 +261,9 @@ class BarrierAligner(Generic[Item]):
             return
         self._dismissed.discard(peer)
         source = self._live[peer] = self._returned.pop(peer, _Input(peer))
-        if self._current is not None:
+        if self._aligning is not None:
             source.blocked = True  # as if it had delivered it
-            self._blocked += 1
+            self._blocked_count += 1
         elif source.held:
             self._runnable[peer] = source
 
@@ -291,12 +291,12 @@ class BarrierAligner(Generic[Item]):
 
         Unblocks its inputs. Does nothing if the checkpoint is finished.
         """
-        if checkpoint_id <= self._over:
+        if checkpoint_id <= self._finished:
             return []
         self._counts["aborted"] += 1
-        if self._current is not None and self._current.barrier.checkpoint_id == checkpoint_id:
-            self._close(now)
-            self._pass(checkpoint_id)
+        if self._aligning is not None and self._aligning.barrier.checkpoint_id == checkpoint_id:
+            self._end_alignment(now)
+            self._finish_up_to(checkpoint_id)
             return []
         self._aborted.add(checkpoint_id)
         if len(self._aborted) <= ABORTED_CHECKPOINTS_MAX:
@@ -304,7 +304,7 @@ class BarrierAligner(Generic[Item]):
         # Bound the set: treat the oldest aborted checkpoint and all earlier ones as finished.
         oldest = min(self._aborted)
         events = self._supersede(oldest, now)
-        self._pass(oldest)
+        self._finish_up_to(oldest)
         return events
 
     def undelivered(self, checkpoint_id: CheckpointId) -> dict[NodeId, Held[Item]] | None:
@@ -313,9 +313,9 @@ class BarrierAligner(Generic[Item]):
         Returns ``None`` if the checkpoint is finished or another one is being aligned. The caller
         may replace an item with an equivalent one.
         """
-        current = self._current
+        current = self._aligning
         if (
-            checkpoint_id <= self._over
+            checkpoint_id <= self._finished
             or checkpoint_id in self._aborted
             or not self._live
             or (current is not None and current.barrier.checkpoint_id != checkpoint_id)
@@ -329,25 +329,25 @@ class BarrierAligner(Generic[Item]):
         Each live input must have delivered it or have it in :meth:`undelivered`. Queued copies are
         dropped when they are reached.
         """
-        if self._current is None:
-            self._current, self._since = barrier, now
+        if self._aligning is None:
+            self._aligning, self._started_at = barrier, now
         for source in self._live.values():
             if not source.blocked:
                 source.overtaken = barrier.barrier.checkpoint_id
-        self._blocked = len(self._live)
+        self._blocked_count = len(self._live)
         return self._complete(now)
 
     @property
     def aligning_since(self) -> float | None:
         """When the first barrier of the checkpoint that is being aligned was delivered."""
-        return None if self._current is None else self._since
+        return None if self._aligning is None else self._started_at
 
     def statistics(self, now: float | None = None) -> AlignmentStatistics:
         """Return a snapshot; with ``now``, the longest wait includes the current one."""
         longest = self._longest_wait_s
-        current = self._current
+        current = self._aligning
         if current is not None and now is not None:
-            longest = max(longest, now - self._since)
+            longest = max(longest, now - self._started_at)
         inputs = self._live.values()
         return AlignmentStatistics(
             inputs=len(self._live),
@@ -367,7 +367,7 @@ class BarrierAligner(Generic[Item]):
 
     def _deliver(self, source: _Input[Item], message: Barrier, now: float) -> list[Aligned]:
         number = message.barrier.checkpoint_id
-        if number <= self._over:
+        if number <= self._finished:
             if number > source.overtaken:
                 self._drops["duplicate" if number == source.delivered else "late"] += 1
             return []
@@ -375,56 +375,56 @@ class BarrierAligner(Generic[Item]):
         events = self._supersede(number, now)
         if number in self._aborted:
             self._drops["aborted"] += 1
-            self._pass(number)
+            self._finish_up_to(number)
             return events
-        if self._current is None:
-            self._current, self._since = message, now
+        if self._aligning is None:
+            self._aligning, self._started_at = message, now
         source.blocked = True
-        self._blocked += 1
+        self._blocked_count += 1
         return events + self._complete(now)
 
     def _supersede(self, by: CheckpointId, now: float) -> list[Aligned]:
         """Abandon all checkpoints before ``by``."""
-        current = self._current
+        current = self._aligning
         events: list[Aligned] = []
         if current is not None and current.barrier.checkpoint_id < by:
             self._counts["superseded"] += 1
-            self._close(now)
+            self._end_alignment(now)
             events.append((None, Superseded(current.barrier.checkpoint_id, by)))
-        self._pass(CheckpointId(by - 1))
+        self._finish_up_to(CheckpointId(by - 1))
         return events
 
     def _complete(self, now: float) -> list[Aligned]:
         """Emit the barrier if every live input has delivered it."""
-        barrier = self._current
-        if barrier is None or self._blocked < len(self._live):
+        barrier = self._aligning
+        if barrier is None or self._blocked_count < len(self._live):
             return []
         self._counts["aligned"] += 1
-        self._close(now)
-        self._pass(barrier.barrier.checkpoint_id)
+        self._end_alignment(now)
+        self._finish_up_to(barrier.barrier.checkpoint_id)
         return [(None, barrier)]
 
-    def _close(self, now: float) -> None:
+    def _end_alignment(self, now: float) -> None:
         """End the current alignment, whatever its outcome, and unblock all inputs."""
-        if self._current is None:
+        if self._aligning is None:
             return
-        self._current = None
-        self._longest_wait_s = max(self._longest_wait_s, now - self._since)
-        self._blocked = 0
+        self._aligning = None
+        self._longest_wait_s = max(self._longest_wait_s, now - self._started_at)
+        self._blocked_count = 0
         for source in self._live.values():
             source.blocked = False
             if source.held:
                 self._runnable[source.peer] = source
 
-    def _pass(self, number: CheckpointId) -> None:
+    def _finish_up_to(self, number: CheckpointId) -> None:
         """Mark all checkpoints up to and including ``number`` as finished."""
-        self._over = max(self._over, number)
+        self._finished = max(self._finished, number)
         if self._aborted:
-            self._aborted = {aborted for aborted in self._aborted if aborted > self._over}
+            self._aborted = {aborted for aborted in self._aborted if aborted > self._finished}
 
     # -- watermarks ----------------------------------------------------------------------
 
-    def _advance(self) -> list[Aligned]:
+    def _advance_watermark(self) -> list[Aligned]:
         """Emit the watermark if it has advanced."""
         inputs: Iterable[_Input[Item]] = self._live.values()
         if self._idle_inputs:

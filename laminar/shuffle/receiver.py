@@ -95,7 +95,7 @@ class ShuffleReceiver:
         self._peers = Peers(self.config, self._mailbox_of)
         self._inboxes = Inboxes(_NOT_OPEN, self._peers.budget)
         self._connections: dict[NodeId, InboundConnection] = {}
-        self._returns: dict[NodeId, anyio.CancelScope] = {}
+        self._timers: dict[NodeId, anyio.CancelScope] = {}
         """The reconnect timer of each disconnected peer; cancelled when it reconnects."""
         self._suspects: set[tuple[NodeId, str]] = set()
         """The inputs, with their channels, that have just reported that they cannot connect."""
@@ -294,8 +294,8 @@ class ShuffleReceiver:
         session = self._peers.sessions.get(peer)
         if session is None or channel not in session.channels:
             self._inboxes.notify_closed(peer, channel, error)
-        elif session is abandoned and peer in self._returns:
-            self._returns.pop(peer).cancel()
+        elif session is abandoned and peer in self._timers:
+            self._timers.pop(peer).cancel()
             self._end(session, PeerState.LOST, str(error), PeerLostError(str(error), peer=peer))
 
     def close_exchange(self, channel: str, failure: str = "") -> None:
@@ -311,7 +311,7 @@ class ShuffleReceiver:
 
     def _is_reconnecting(self, peer: NodeId) -> bool:
         """For exchanges: whether the reconnect timeout of ``peer`` is running."""
-        return peer in self._returns
+        return peer in self._timers
 
     def watch_peers(self) -> AbstractAsyncContextManager[AsyncIterator[PeerEvent]]:
         """Stream peer states; see :meth:`ShuffleSender.watch_peers`."""
@@ -420,8 +420,8 @@ class ShuffleReceiver:
         superseded = self._connections.pop(hello.node, None)
         if superseded is not None:
             superseded.supersede()
-        if hello.node in self._returns:
-            self._returns.pop(hello.node).cancel()
+        if hello.node in self._timers:
+            self._timers.pop(hello.node).cancel()
         if ended is not None and ended.begun:
             self._notify_superseded(ended, hello)
         accepted.decoder.open_for_data(session.admit, self.config.max_frame_bytes)
@@ -477,11 +477,11 @@ class ShuffleReceiver:
         if session.awaiting is None:
             session.awaiting = self._inboxes.awaiting(session.peer, session.incarnation)
         with anyio.CancelScope() as scope:
-            self._returns[session.peer] = scope
+            self._timers[session.peer] = scope
             await sleep_awake(self.config.reconnect_timeout_s + LAST_ATTEMPT_S)
         # A reconnection removes the scope, possibly in the same loop iteration as the timeout.
-        if self._returns.get(session.peer) is scope:
-            del self._returns[session.peer]
+        if self._timers.get(session.peer) is scope:
+            del self._timers[session.peer]
             after = f"for {self.config.reconnect_timeout_s:g} s"
             self._lose(session, f"has been unreachable {after}: {why}")
 

@@ -67,7 +67,7 @@ class SendWindow:
         """What may be in flight without a grant."""
         # Positions in the DATA bodies that the current connection carries.
         self.granted = self._requested = self._sent = 0
-        self.emptied = 0
+        self.freed_up_to = 0
         """The frames up to this one are in the peer's memory, and have no buffers here."""
 
     def has_capacity(self, charge: int, ahead: int = 0) -> bool:
@@ -168,7 +168,7 @@ class SendWindow:
     def drop_buffers(self) -> None:
         """Free the memory of all frames, which the peer has received. They still await credit."""
         self.retained = deque(frame._replace(buffers=(), body=None) for frame in self.retained)
-        self.emptied = self.next_sequence - 1
+        self.freed_up_to = self.next_sequence - 1
 
     def rewind(self, received: int, consumed: int) -> None:
         """Prepare a new connection: send again everything after ``received``.
@@ -176,7 +176,7 @@ class SendWindow:
         Raises :class:`~laminar.errors.ProtocolError` when the peer claims frames that were never
         sent, or denies some that it had consumed.
         """
-        if not max(consumed, self.consumed, self.emptied) <= received < self.next_sequence:
+        if not max(consumed, self.consumed, self.freed_up_to) <= received < self.next_sequence:
             raise ProtocolError(
                 "resume",
                 f"received {received}, consumed {consumed} of a channel that has "

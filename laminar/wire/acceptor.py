@@ -201,7 +201,7 @@ class Acceptor:
         try:
             taken = await self._greet(stream, admission)
         finally:
-            admission.introduced()
+            admission.handshake_ended()
             if not taken:
                 stream.close()
                 admission.left()

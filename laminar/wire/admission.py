@@ -53,7 +53,7 @@ class Admission:
         self.handshakes += 1
         return None
 
-    def introduced(self) -> None:
+    def handshake_ended(self) -> None:
         """Record that a handshake has ended, successfully or not."""
         self.handshakes -= 1
 

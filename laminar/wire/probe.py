@@ -88,14 +88,14 @@ class Prober:
                 if frame.kind == Kind.STATUS and sum(map(len, replies)) < STATUS_BYTES_MAX:
                     replies.append(body)
                 elif frame.kind == Kind.CLOSE and replies:
-                    return self._certain(replies[0], uris), b"".join(replies[1:])
+                    return self._verified_node(replies[0], uris), b"".join(replies[1:])
                 elif frame.kind == Kind.CLOSE:
                     raise _refusal(control.decode_close(body).reason)
                 else:
                     raise ProtocolError("order", f"a frame of kind {frame.kind} in a status")
             frames = await receive_frames(stream, decoder)
 
-    def _certain(self, name: bytes, uris: frozenset[str] | None) -> NodeId:
+    def _verified_node(self, name: bytes, uris: frozenset[str] | None) -> NodeId:
         try:
             node = node_id(name.decode())
         except (ConfigError, UnicodeDecodeError) as error:

@@ -8,7 +8,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from laminar.compute.map_sql.crossings import Inspection
+from laminar.compute.map_sql.cross_partition import Inspection
 from laminar.compute.map_sql.syntax import Parser
 from laminar.compute.map_sql.used_columns import used_columns
 

@@ -175,14 +175,14 @@ def test_false_suspicion_is_refuted():
 
 def hint_is_trusted(monkeypatch):
     """A node declares a peer dead on a hint alone."""
-    hinted = FailureDetector.hinted
+    hinted = FailureDetector.on_hint
 
     def declare_dead(detector, slot, hint, uptime):
         if hinted(detector, slot, hint, uptime):
             detector._declare_dead(slot, uptime)
         return False
 
-    monkeypatch.setattr(FailureDetector, "hinted", declare_dead)
+    monkeypatch.setattr(FailureDetector, "on_hint", declare_dead)
 
 
 def no_refutation(monkeypatch):

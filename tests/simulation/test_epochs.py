@@ -138,7 +138,7 @@ def test_epochs_never_mix_and_no_node_hangs():
 
 BUGS = {
     "a finished epoch still accepts data": (
-        EpochTable.over,
+        EpochTable.stale_reason,
         "name, epoch = split_epoch(channel)",
         'return ""',
     ),

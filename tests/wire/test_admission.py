@@ -34,10 +34,10 @@ def test_each_limit_has_its_reason():
         ShuffleConfig(connections_max=3, handshakes_max=2, handshakes_per_s=4.0), 0.0
     )
     assert [admission.refusal(0.0) for _ in range(3)] == [None, None, "handshakes"]
-    admission.introduced()
+    admission.handshake_ended()
     assert [admission.refusal(0.0) for _ in range(2)] == [None, "connections"]
-    admission.introduced()
-    admission.introduced()
+    admission.handshake_ended()
+    admission.handshake_ended()
     for _ in range(3):
         admission.left()
     assert (admission.connections, admission.handshakes) == (0, 0)

@@ -33,7 +33,7 @@ class BroadcastQueue:
         self._sent_at = float("-inf")
         self.stretch = 1.0
         """Multiplier for all pauses while this process is overloaded."""
-        self._saved = float(BURST)
+        self._tokens = float(BURST)
         """Tokens left in the bucket as of the last broadcast."""
         self._hurried = False
         self._left: dict[NodeId, int] = {}
@@ -53,7 +53,7 @@ class BroadcastQueue:
         """The earliest time at which the rate limit allows a broadcast."""
         if self._hurried:
             return self._sent_at
-        deficit = max(1.0 / PAUSES, (1 - self._saved) / TIMES_PER_INTERVAL)
+        deficit = max(1.0 / PAUSES, (1 - self._tokens) / TIMES_PER_INTERVAL)
         return self._sent_at + deficit * self._interval_s * self.stretch
 
     def hurry(self) -> None:
@@ -87,8 +87,8 @@ class BroadcastQueue:
         """
         if self._sent_at > float("-inf"):
             passed = (now - self._sent_at) / self._interval_s / self.stretch
-            self._saved = min(BURST, self._saved + passed * TIMES_PER_INTERVAL)
-        self._saved -= 1
+            self._tokens = min(BURST, self._tokens + passed * TIMES_PER_INTERVAL)
+        self._tokens -= 1
         self._sent_at, self._hurried = now, False
         versions: dict[NodeId, int | None] = {node: self._changes.get(node) for node in self._left}
         silent = list(self._unresponsive)

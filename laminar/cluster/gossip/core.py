@@ -95,7 +95,7 @@ class GossipCore:
         self._config = config
         self._round = 0
         self._round_due = now
-        self._differ = 0
+        self._disagreements = 0
         self._leave_acknowledged = False
         self._forgotten: dict[NodeId, Forgotten] = {}
         """Forgotten notices to relay to the affected nodes in the next round."""
@@ -161,7 +161,7 @@ class GossipCore:
             self._round_due = now
             self._broadcasts.hurry()
             self._view.write(LEFT_KEY, "1", now, None)
-            self._view.become(self._own, MemberState.LEFT, self.health.uptime(now))
+            self._view.set_state(self._own, MemberState.LEFT, self.health.uptime(now))
 
     @property
     def is_leave_acknowledged(self) -> bool:
@@ -240,7 +240,7 @@ class GossipCore:
 
     def _begin_if_first(self, now: float) -> None:
         if self._own.state is MemberState.JOINING and self._peers.is_first(now):
-            self._view.become(self._own, MemberState.ALIVE, self._own.since)
+            self._view.set_state(self._own, MemberState.ALIVE, self._own.since)
 
     def reachable(self, node: NodeId, now: float, incarnation: int = 0) -> None:
         """Record direct evidence that ``node`` is alive, such as traffic on a data connection.
@@ -321,7 +321,7 @@ class GossipCore:
         self._queue_broadcasts()
         self._builder.begin_round(self._round)
         uptime = self.health.uptime(now)
-        pings, differ = self._detector.pings, self._differ > 2
+        pings, differ = self._detector.pings, self._disagreements > 2
         out: list[Outgoing] = []
         more = differ and self.health.score == 0
         for addr, slot in self._peers.choose(self._round, pings, more, now, rng):
@@ -398,7 +398,7 @@ class GossipCore:
         if sender_slot is not None and sender_slot.addr is not None:
             view.dns.record_source(sender_slot.addr, source)
         if self._own.state is MemberState.JOINING and message.digests:  # a UDP ping has no digest
-            view.become(self._own, MemberState.ALIVE, uptime)
+            view.set_state(self._own, MemberState.ALIVE, uptime)
             self._broadcasts.queue_heartbeat(self.node)
         answer = Answer(self._builder, view, sender, source, message, size_bytes)
         for hint in message.hints:
@@ -457,13 +457,13 @@ class GossipCore:
         if message.heartbeats is None:
             # Digests of others instead of heartbeats: the views differ.
             if message.kind is Kind.SYN_ACK and len(message.digests) > 1:
-                self._differ += 1
+                self._disagreements += 1
                 if sender_slot is not None:
                     sender_slot.agrees = False
             return
         heartbeats = self._view.heartbeats.read(message.heartbeats)
         answer.compare(heartbeats is not None)
-        self._differ = 0 if heartbeats is not None else self._differ + 1
+        self._disagreements = 0 if heartbeats is not None else self._disagreements + 1
         if sender_slot is not None:
             sender_slot.agrees = heartbeats is not None
         for slot, heartbeat in heartbeats or ():
@@ -487,7 +487,7 @@ class GossipCore:
             if self._detector.has_recent_contact(slot, uptime):
                 answer.add_digest(slot.digest._replace(heartbeat=hint.heartbeat), slot)
             else:
-                self._detector.hinted(slot, hint, uptime)
+                self._detector.on_hint(slot, hint, uptime)
         elif hint.incarnation == self.incarnation:
             if hint.heartbeat > self._own.heartbeat:
                 self._incarnation.renew(rng)  # this node never issued that heartbeat

@@ -47,28 +47,28 @@ class DuplicateIdDetector:
         """The highest incarnation claimed by another process."""
         self._heartbeat = 0
         self._first: int | None = None
-        self._grown = 0
+        self._last_increase = 0
         self._beats = 0
         """Rounds in which the claim advanced since it was first seen."""
 
     def observe(self, claimed: Incarnation, heartbeat: int, round_: int) -> Verdict:
         """Record a reported incarnation and heartbeat that this node did not issue."""
         if self._first is None:
-            self._first = self._grown = round_
+            self._first = self._last_increase = round_
             self.claimed, self._heartbeat, self._beats = claimed, heartbeat, 0
         elif (claimed, heartbeat) > (self.claimed, self._heartbeat):
             self.claimed, self._heartbeat = claimed, heartbeat
-            self._beats += round_ > self._grown
-            self._grown = round_
+            self._beats += round_ > self._last_increase
+            self._last_increase = round_
         if round_ < SETTLED_ROUNDS:
             return self._settle()
-        if self._grown - self._first >= CLAIM_ROUNDS and self._beats >= CLAIM_BEATS:
+        if self._last_increase - self._first >= CLAIM_ROUNDS and self._beats >= CLAIM_BEATS:
             return Verdict.YIELD
         return Verdict.NOTHING
 
     def tick(self, round_: int) -> Verdict:
         """Return ``RENEW`` once a claim has stalled for ``CLAIM_ROUNDS``."""
-        if self._first is not None and round_ - self._grown >= CLAIM_ROUNDS:
+        if self._first is not None and round_ - self._last_increase >= CLAIM_ROUNDS:
             return self._settle()
         return Verdict.NOTHING
 

@@ -94,7 +94,7 @@ class FailureDetector:
         if grew or (is_direct and slot.state is not MemberState.DEAD):
             self._live(slot, uptime)
 
-    def hinted(self, slot: Slot, hint: Hint, uptime: float) -> bool:
+    def on_hint(self, slot: Slot, hint: Hint, uptime: float) -> bool:
         """Handle a hint that the node is unresponsive; return whether it will be pinged now.
 
         A hint alone never makes a node suspect, so a false one costs only a ping.
@@ -132,7 +132,7 @@ class FailureDetector:
         slot.liveness.record_contact(uptime)
         self._clear(slot)
         if slot.state in (MemberState.JOINING, MemberState.SUSPECT, MemberState.DEAD):
-            self._view.become(slot, MemberState.ALIVE, uptime)
+            self._view.set_state(slot, MemberState.ALIVE, uptime)
 
     def _evidence_s(self, slot: Slot, uptime: float) -> float:
         """How long new direct evidence stays valid: until the next is overdue.
@@ -200,7 +200,7 @@ class FailureDetector:
                 # Peers ping it too, so back off unless the network is lossy.
                 slow_down = ping.broadcast and self.pings.extra_intervals == 0
                 stretch = self._health.stretch * (PING_SLOWDOWN if slow_down else 1)
-                self.pings.again(ping, uptime, self._deadline(slot, ping), stretch)
+                self.pings.record_repeat(ping, uptime, self._deadline(slot, ping), stretch)
                 again.append(slot)
         return again
 
@@ -264,7 +264,7 @@ class FailureDetector:
         else:
             if slot.state in (MemberState.DEAD, MemberState.JOINING):
                 self.cleared.append(slot.node)
-            self._view.become(slot, MemberState.ALIVE, uptime)
+            self._view.set_state(slot, MemberState.ALIVE, uptime)
 
     def _clear(self, slot: Slot) -> None:
         """Broadcast once that the node is alive, if it was reported as unresponsive."""
@@ -276,8 +276,8 @@ class FailureDetector:
     def _suspect(self, slot: Slot, uptime: float) -> None:
         self.suspected += 1
         self.pings.schedule_now(slot.node, uptime)
-        self._view.become(slot, MemberState.SUSPECT, uptime)
+        self._view.set_state(slot, MemberState.SUSPECT, uptime)
 
     def _declare_dead(self, slot: Slot, uptime: float) -> None:
         self.deaths += 1
-        self._view.become(slot, MemberState.DEAD, uptime)
+        self._view.set_state(slot, MemberState.DEAD, uptime)

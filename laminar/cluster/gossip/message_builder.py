@@ -66,7 +66,7 @@ class MessageBuilder:
         self._recent: dict[NodeId, int] = {}
         """The last round in which each recently updated node has priority."""
         self._round = 0
-        self._spread = 1
+        self._priority_rounds = 1
         self._overhead_bytes = len(sealer.seal(b""))
         # The default prefixes are those of addresses, which FIRST_ITEMS covers.
         self.priority = tuple({*config.priority_prefixes} - {*GossipConfig().priority_prefixes})
@@ -75,12 +75,12 @@ class MessageBuilder:
         """Start a round. An update has priority for as many rounds as it needs to spread."""
         nodes = len(self._view.slots)
         self._round = round_
-        self._spread = 2 + 2 * ceil(log(nodes + 1, self._config.fanout_max + 1))
+        self._priority_rounds = 2 + 2 * ceil(log(nodes + 1, self._config.fanout_max + 1))
         self._recent = {node: until for node, until in self._recent.items() if until >= round_}
 
     def note(self, node: NodeId) -> None:
         """Prioritize ``node``, which has an update."""
-        self._recent[node] = self._round + self._spread
+        self._recent[node] = self._round + self._priority_rounds
 
     def syn(
         self, addr: str, slot: Slot | None, differ: bool, uptime: float, rng: Random
@@ -254,7 +254,7 @@ class Answer:
         self._size_bytes = size_bytes
         self._included = {digest.node for digest in message.digests}
         self._forgotten: list[Forgotten] = []
-        self._differs = False
+        self._views_differ = False
         self._missing: dict[NodeId, Slot] = {}
         self._compared: list[tuple[Digest, Slot]] = []
 
@@ -272,7 +272,7 @@ class Answer:
 
     def compare(self, agrees: bool) -> None:
         """Record whether the peer's heartbeat digest matches the local view."""
-        self._differs = not agrees
+        self._views_differ = not agrees
         forgotten = self._view.forgotten.get(self._sender)
         if forgotten is not None and not self._message.digests:
             self._forgotten.append(Forgotten(self._sender, forgotten[0]))
@@ -317,19 +317,19 @@ class Answer:
         for notice in self._forgotten:
             writer.add(notice)
         is_request, theirs = self._message.kind is Kind.SYN, self._message.heartbeats
-        if is_request and theirs is not None and not self._differs:
+        if is_request and theirs is not None and not self._views_differ:
             self._add_heartbeats(writer, theirs)
         wanted, newer = self._wanted_and_newer(uptime)
         for slot in wanted:
             if writer.free_bytes < enough or not writer.add(slot.digest):
                 return
-        if is_request and self._differs:
+        if is_request and self._views_differ:
             self._builder.add_suspicions(writer, uptime)
             self._builder.add_updates(writer, self._included, uptime, rng)
         for slot in newer:
             if writer.free_bytes < enough or not writer.add(slot.digest):
                 return
-        if is_request and self._differs:
+        if is_request and self._views_differ:
             self._builder.add_all_in_turn(writer, self._included, enough, uptime)
 
     def _wanted_and_newer(self, uptime: float) -> tuple[list[Slot], list[Slot]]:

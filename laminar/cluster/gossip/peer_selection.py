@@ -92,7 +92,7 @@ class PeerSelection:
     def is_first(self, now: float) -> bool:
         """Whether all seeds resolve to this node, so that there is no cluster to join."""
         here, found = (
-            self._view.here(now),
+            self._view.own_addrs(now),
             [self._view.dns.known(seed) for seed in self._view.seeds],
         )
         return all(addrs and set(addrs) <= set(here) for addrs in found)
@@ -102,7 +102,7 @@ class PeerSelection:
         return [
             slot
             for slot in ring
-            if not slot.indirect_only and slot.node not in busy and self._elsewhere(slot)
+            if not slot.indirect_only and slot.node not in busy and self._has_other_addr(slot)
         ]
 
     def _next_in_turn(self, busy: Container[NodeId]) -> list[Slot]:
@@ -112,7 +112,7 @@ class PeerSelection:
             if chosen:
                 return False
             slot = self._view.slots[node]
-            if not slot.state.gone and node not in busy and self._elsewhere(slot):
+            if not slot.state.gone and node not in busy and self._has_other_addr(slot):
                 chosen.append(slot)
             return True
 
@@ -129,11 +129,11 @@ class PeerSelection:
             return []
         dns = self._view.dns
         known = {addr for slot in ring if slot.addr is not None for addr in dns.known(slot.addr)}
-        known.update(self._view.here(now))
+        known.update(self._view.own_addrs(now))
         found = [addr for seed in self._view.seeds for addr in dns.look_up(seed, now)]
         unknown = [addr for addr in found if addr not in known]
         return [Peer(rng.choice(unknown), None)] if unknown else []
 
-    def _elsewhere(self, slot: Slot) -> bool:
+    def _has_other_addr(self, slot: Slot) -> bool:
         """Whether the node's address is known and differs from the local one."""
         return slot.addr not in (None, self._view.own.addr)

@@ -79,7 +79,7 @@ class PendingPings:
         """Record that ``node`` was just sent a request."""
         if node not in self._pings:
             ping = self._pings[node] = Ping(uptime)
-            self.again(ping, uptime, float("inf"), stretch)
+            self.record_repeat(ping, uptime, float("inf"), stretch)
 
     def schedule_now(self, node: NodeId, uptime: float) -> Ping:
         """Schedule a ping to ``node`` as soon as possible, unless one is pending."""
@@ -88,7 +88,7 @@ class PendingPings:
             ping = self._pings[node] = Ping(uptime)
         return ping
 
-    def again(self, ping: Ping, uptime: float, deadline: float, stretch: float) -> None:
+    def record_repeat(self, ping: Ping, uptime: float, deadline: float, stretch: float) -> None:
         """Record another ping; it times out after a short pause, or at ``deadline`` if sooner."""
         ping.requests += 1
         often = max(1 / REPEATS, len(self._pings) / PINGS_PER_INTERVAL)
@@ -105,15 +105,15 @@ class PendingPings:
 
     def has_failed(self, ping: Ping) -> bool:
         """Whether enough pings timed out to indicate a failure."""
-        return ping.requests >= self._enough
+        return ping.requests >= self._timeouts_needed
 
     @property
     def extra_intervals(self) -> float:
         """Additional intervals that failure detection needs at the observed loss rate."""
-        return (self._enough - TIMEOUTS_MIN) / REPEATS
+        return (self._timeouts_needed - TIMEOUTS_MIN) / REPEATS
 
     @property
-    def _enough(self) -> int:
+    def _timeouts_needed(self) -> int:
         if self._loss <= CHANCE:
             return TIMEOUTS_MIN
         return min(TIMEOUTS_MAX, max(TIMEOUTS_MIN, ceil(log(CHANCE) / log(self._loss))))

@@ -105,7 +105,7 @@ class View:
     def locate(self, slot: Slot, now: float) -> str | None:
         """The numeric address to send to; ``None`` while there is none, or if it is this node's."""
         found = None if slot.addr is None else self.dns.next_address(slot.addr, now)
-        return None if found in self.here(now) else found
+        return None if found in self.own_addrs(now) else found
 
     def is_at(self, node: NodeId, source: str) -> bool:
         """Whether ``source`` is a known address of ``node`` or of a seed."""
@@ -113,7 +113,7 @@ class View:
         addrs = self.seeds if slot is None or slot.addr is None else (slot.addr, *self.seeds)
         return any(source in self.dns.known(addr) for addr in addrs)
 
-    def here(self, now: float) -> tuple[str, ...]:
+    def own_addrs(self, now: float) -> tuple[str, ...]:
         """This node's own addresses."""
         return () if self.own.addr is None else self.dns.look_up(self.own.addr, now)
 
@@ -253,10 +253,10 @@ class View:
             self._events.append(slot.member)
         if slot.left and slot.state is not MemberState.LEFT:
             self._emit_deletions(slot, now)
-            self.become(slot, MemberState.LEFT, uptime)
+            self.set_state(slot, MemberState.LEFT, uptime)
         return None
 
-    def become(self, slot: Slot, state: MemberState, uptime: float) -> None:
+    def set_state(self, slot: Slot, state: MemberState, uptime: float) -> None:
         """Move ``slot`` to ``state``, and emit a member event."""
         slot.state = state
         slot.since = uptime

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from laminar.compute.map_sql.crossings import Inspection
+from laminar.compute.map_sql.cross_partition import Inspection
 from laminar.compute.map_sql.relations import Column, Origin
 from laminar.compute.text_columns import column_id
 from laminar.io.read.dirty_columns import TextUses

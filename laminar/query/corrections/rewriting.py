@@ -211,7 +211,7 @@ _QUERY_RULES: Final = (
     user_calls.call_functions_once,
     offsets.replace_offsets,
     totals.guard_totals,
-    keys.hide_doubtful_keys,
+    keys.hide_unsafe_keys,
     keys.hide_group_uniqueness,
     isolation.isolate_single_tasks,
     volatility.read_clock_once,

@@ -214,14 +214,14 @@ class Exchange:
         self._receiver.closed_by_peer(self.channel, error)
         self._monitor.ignore(NodeId(error.peer))
         self._output.closed_by_peer(error)
-        if self._output.bound:
+        if self._output.fails_with_peers:
             self.fail(error)
 
     def _on_loss(self, error: RemoteError, consumed: int) -> None:
         self._losses.add(error, consumed, anyio.current_time())
         self._completeness.reported.add(NodeId(error.peer))
         self._inbox.wake()
-        if self._output.bound:
+        if self._output.fails_with_peers:
             self.fail(error)
 
     def _check_losses(self, now: float) -> None:

@@ -56,7 +56,7 @@ class ExchangeOutput:
         self.closed = False
         self.failure: BaseException | None = None
         """The error that failed the exchange."""
-        self.bound = False
+        self.fails_with_peers = False
         """Whether the loss or restart of any node fails the exchange; set before it opens."""
         self.is_idle = False
         """Whether this node has declared itself idle, and has sent no watermark since."""
@@ -68,7 +68,7 @@ class ExchangeOutput:
         self._nodes = partitioner.nodes
         self._agreement, self._roles = agreement, roles
         self._schemas = SchemaWatch(channel, sender.config.schema_change)
-        self._carried = KnownSchema(pa.schema([]))
+        self._sendable = KnownSchema(pa.schema([]))
         """The last schema that was found to survive the wire."""
         self._shared = SharedStream(channel, sender.config)
         self._slice = TimeSlice()
@@ -206,9 +206,9 @@ class ExchangeOutput:
         """The parts of a batch, each as a message for its node."""
         local = self._sender.local_id
         remote = [part for node, part in parts if node != local]
-        if remote and not self._carried.matches(schema):
+        if remote and not self._sendable.matches(schema):
             check_carried(schema)
-            self._carried = KnownSchema(schema)
+            self._sendable = KnownSchema(schema)
         # Encode a broadcast batch only once.
         shared = len(remote) > 1 and all(part is remote[0] for part in remote)
         same = self._shared.encode(remote[0]) if shared else None
@@ -331,7 +331,10 @@ class ExchangeOutput:
         """Open the channel to ``node``, and describe the partitioner to it."""
         await self._sender.open_channel(node, self.channel)
         if (channel := self._sender._channel(node, self.channel)) is not None:
-            channel.bound, channel.stopped_consumers = self.bound, self.stopped
+            channel.fails_with_session, channel.stopped_consumers = (
+                self.fails_with_peers,
+                self.stopped,
+            )
         self._describe_to(node)
 
     def _describe_to(self, node: NodeId) -> None:

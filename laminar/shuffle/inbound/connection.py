@@ -47,15 +47,15 @@ class InboundConnection:
         """Whether the writer should send CLOSE and stop."""
         self._writing = False
         """Whether a write is in progress; no other task may write during it."""
-        self._sleeps: anyio.Event | None = None
+        self._wakeup: anyio.Event | None = None
 
     # -- the receiver's side -------------------------------------------------------------
 
     def wake(self) -> None:
         """Wake the writer."""
-        if self._sleeps is not None:
-            self._sleeps.set()
-            self._sleeps = None
+        if self._wakeup is not None:
+            self._wakeup.set()
+            self._wakeup = None
 
     def send_close(self) -> None:
         """Send all pending credit, then CLOSE."""
@@ -127,7 +127,7 @@ class InboundConnection:
                 return close
             if not frames or frames[0].kind not in _KEEPALIVES:
                 GIL_MONITOR.record_transfer(may_shorten=may_shorten)
-            if self._sleeps is not None and session.has_work:
+            if self._wakeup is not None and session.has_work:
                 self.wake()
             if session.meter is not None and not is_observed:
                 await self._measure_read(decoder, count, count < len(buffer), decoder.missing_bytes)
@@ -160,8 +160,8 @@ class InboundConnection:
                 elif self._closing:
                     break
                 else:
-                    self._sleeps = sleeps = anyio.Event()
-                    await sleeps.wait()
+                    self._wakeup = wakeup = anyio.Event()
+                    await wakeup.wait()
                 replies = self.session.take()
             await self._stream.send_vectored([close_frame(RECEIVER_DONE)])
             if any(channel.ended for channel in self.session.channels.values()):
@@ -170,5 +170,5 @@ class InboundConnection:
         except StreamError:
             self._stream.close()  # the reader then fails and ends the connection
         finally:
-            self._sleeps = None
+            self._wakeup = None
             self.closed.set()

@@ -31,11 +31,11 @@ class EpochTable:
                 f"exchange {name!r} is already open on this node, in epoch {self._open[name]}: "
                 "close it before the next epoch, or use another name"
             )
-        over, _ = self._closed.get(name, (-1, ""))
-        if epoch <= over:
+        last_closed, _ = self._closed.get(name, (-1, ""))
+        if epoch <= last_closed:
             raise ConfigError(
                 f"epoch {epoch} of exchange {name!r} has ended: the next available epoch is "
-                f"{over + 1}"
+                f"{last_closed + 1}"
             )
         self._open[name] = epoch
 
@@ -50,7 +50,7 @@ class EpochTable:
         """The open epoch of the exchange, or ``None`` if it is not open."""
         return self._open.get(name)
 
-    def over(self, channel: str) -> str:
+    def stale_reason(self, channel: str) -> str:
         """The reason to reject ``channel`` as stale; empty if its epoch is still valid."""
         name, epoch = split_epoch(channel)
         current = self._open.get(name)

@@ -67,8 +67,8 @@ class Inbox:
         self._budget = budget
         self._queue: deque[Queued] = deque()
         self._arrival: anyio.Event | None = None
-        self._touched: dict[InboundChannel, None] = {}
-        self._last_touched: InboundChannel | None = None
+        self._read_channels: dict[InboundChannel, None] = {}
+        self._last_read: InboundChannel | None = None
         self.slice = TimeSlice()
         """The time slice shared by this inbox's consumers."""
         self.drops: Counter[str] = Counter()
@@ -184,8 +184,8 @@ class Inbox:
     def clear(self) -> None:
         """Drop all queued items."""
         self._queue.clear()
-        self._touched.clear()
-        self._last_touched = None
+        self._read_channels.clear()
+        self._last_read = None
 
     def discard(self, unwanted: Callable[[str], bool]) -> None:
         """Drop the queued items of channels whose names are ``unwanted``."""
@@ -359,9 +359,9 @@ class Inbox:
             raise self._broken(channel, ProtocolError("internal", repr(error))) from error
         if type(message) is SchemaChanged:
             self._queue.appendleft(item)
-        if channel is not self._last_touched:
-            self._last_touched, self.has_read = channel, True
-            self._touched[channel] = None
+        if channel is not self._last_read:
+            self._last_read, self.has_read = channel, True
+            self._read_channels[channel] = None
         if not self._queue:
             self._report_all()
         elif channel.session.credit_due:
@@ -378,11 +378,11 @@ class Inbox:
 
     def _report_all(self) -> None:
         """Return all pending credit once the consumer has caught up, so that no sender stalls."""
-        for channel in self._touched:
+        for channel in self._read_channels:
             if channel.window.unreported:
                 channel.session.schedule_credit(channel)
-        self._touched.clear()
-        self._last_touched = None
+        self._read_channels.clear()
+        self._last_read = None
         if self._budget is not None:
             self._budget.serve(self)
 

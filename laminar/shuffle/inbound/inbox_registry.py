@@ -92,9 +92,9 @@ class Inboxes:
         self._epochs.enter(name, epoch)
         for session in sessions:
             for old in list(session.channels.values()):
-                if reason := self._epochs.over(old.name):
+                if reason := self._epochs.stale_reason(old.name):
                     old.close(reason)
-        self.unclaimed.discard(lambda other: bool(self._epochs.over(other)))
+        self.unclaimed.discard(lambda other: bool(self._epochs.stale_reason(other)))
         inbox = self.claim(channel, sessions)
         here = {session.peer: session.incarnation for session in sessions}
         for peer in inputs:  # expect the current incarnation or a later one
@@ -118,7 +118,7 @@ class Inboxes:
         for session in sessions:
             if channel in session.channels:
                 prefix = REFUSED if inbox.refuses(session.peer) else ""
-                session.channels[channel].close(prefix + self._epochs.over(channel))
+                session.channels[channel].close(prefix + self._epochs.stale_reason(channel))
 
     def blocked(
         self, waiting: Collection[InboundChannel], sessions: Collection[InboundSession]
@@ -183,7 +183,7 @@ class Inboxes:
         Raises :class:`~laminar.errors.ChannelClosedError` if its epoch is closed, or its consumer
         expects a later incarnation of the peer.
         """
-        if reason := self._epochs.over(channel):
+        if reason := self._epochs.stale_reason(channel):
             raise ChannelClosedError(reason)
         if channel in INTERNAL_CHANNELS and channel not in self._claimed:
             raise ChannelClosedError("it has no retained output")

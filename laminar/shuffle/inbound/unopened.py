@@ -84,7 +84,7 @@ class UnopenedExchanges:
             if all(channel.ended or channel.session.ended for channel in channels)
         }
         self._note_overtaken(began)
-        dropped = set(self._crowding(finished, queued))
+        dropped = set(self._near_channel_limit(finished, queued))
         overtaken = {name: groups[name] for name in self._overtaken_by if name not in dropped}
         dropped.update(self._largest(overtaken, SIGNIFICANT_SHARE))
         if began and not dropped:
@@ -126,7 +126,7 @@ class UnopenedExchanges:
             wanted_bytes -= held[name]
             yield name
 
-    def _crowding(
+    def _near_channel_limit(
         self, finished: dict[str, list[InboundChannel]], queued: Collection[InboundChannel]
     ) -> Iterator[str]:
         """The ``finished`` exchanges of the senders that are about to run out of channels."""

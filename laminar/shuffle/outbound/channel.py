@@ -46,7 +46,7 @@ BATCH_OVERHEAD_BYTES = 128
 COLUMN_BYTES_MIN = 512
 """However short the budget is, a frame may have this much for each column."""
 
-HOARDED_BYTES_MIN = 16 << 10
+FREED_BYTES_MIN = 16 << 10
 """A released channel keeps less than this until it is consumed: the budget has room for that."""
 
 _NO_SCHEMA = pa.schema([])
@@ -68,7 +68,7 @@ class OutboundChannel:
         self.number = number
         self.window = window
         self.ended = False
-        self.over: LaminarError | None = None
+        self.error: LaminarError | None = None
         """The error that terminated the channel before its end: data loss or a close."""
         self.kept = False
         """Whether to announce the channel to a reconnecting peer even if nothing was sent."""
@@ -93,7 +93,7 @@ class OutboundChannel:
         self.begins_behind = window.consumed
         """All frames of this channel have higher sequence numbers than this."""
         self.internal = name in INTERNAL_CHANNELS
-        self.bound = False
+        self.fails_with_session = False
         """Whether the channel fails with the peer's session, even if everything was consumed."""
         self.exposed_rows = self._rows = 0
         """The rows that were queued before the last disconnect."""
@@ -168,13 +168,13 @@ class OutboundChannel:
     def settle(self) -> None:
         """Update the budget after frames were queued or consumed."""
         window = self.window
-        if not window.emptied:
+        if not window.freed_up_to:
             self.account.settle(window.retained_bytes + self._pending_bytes_max, window.consumed)
 
     @property
-    def hoards(self) -> bool:
+    def is_worth_freeing(self) -> bool:
         """Whether the channel has no users left, and retains frames that are worth freeing."""
-        return self.released and not self.window.emptied and self.used_bytes > HOARDED_BYTES_MIN
+        return self.released and not self.window.freed_up_to and self.used_bytes > FREED_BYTES_MIN
 
     def free_if_flushed(self) -> None:
         """The latest flush is confirmed: free the frames of an ended channel that it covers."""

@@ -24,7 +24,7 @@ from laminar.shuffle.window import SendWindow
 from laminar.wire.channel_name import split_epoch
 from laminar.wire.control import REFUSED
 
-OVER_MAX = 64 * CHANNELS_MAX
+CLOSED_NAMES_MAX = 64 * CHANNELS_MAX
 """Maximum number of closed channel names that a session remembers, to reject their reuse."""
 
 NUMBERS_MAX = 1 << 16
@@ -58,7 +58,7 @@ class ChannelTable:
         self._budget = budget
         self._peer = peer
         self._config = config
-        self._over: dict[str, str] = {}
+        self._closed_names: dict[str, str] = {}
         """Names that must not be reused, each with the peer's reason for closing the channel, or an
         empty one if it ended."""
         self._removed_queued = 0
@@ -76,7 +76,7 @@ class ChannelTable:
         :class:`~laminar.errors.RemoteError` of an unreported loss on it.
         """
         self.losses.check(name)
-        reason = self._over.get(name)
+        reason = self._closed_names.get(name)
         if reason:
             raise self._closed_error(name, reason)
         if reason is not None:
@@ -97,7 +97,7 @@ class ChannelTable:
 
     def can_open(self, name: str) -> bool:
         """Whether the channel ``name`` is new, and :meth:`open` would raise no error."""
-        is_used = name in self.by_name or name in self._over or self.losses.get(name)
+        is_used = name in self.by_name or name in self._closed_names or self.losses.get(name)
         unfinished = sum(not channel.finished for channel in self.by_name.values())
         return not is_used and unfinished < self._config.channels_max
 
@@ -126,13 +126,13 @@ class ChannelTable:
         self.fingerprints.pop(name, None)
         if failure and len(self.failures) < self._config.channels_max:
             self.failures[name] = failure
-        self._over.pop(name, None)
+        self._closed_names.pop(name, None)
         channel = self.by_name.get(name)
         if channel is None:
             return
         channel.released = True
         if drop or channel.finished or not channel.ended:
-            channel.over = ClosedError(f"channel {name!r} was closed")
+            channel.error = ClosedError(f"channel {name!r} was closed")
             self._reset(channel)
 
     def hand_over(self, name: str) -> None:
@@ -140,7 +140,7 @@ class ChannelTable:
 
         A consumer that closes early has chosen to drop the remaining rows, which is no loss.
         """
-        loss, stop_reason = self.losses.get(name), self._over.get(name)
+        loss, stop_reason = self.losses.get(name), self._closed_names.get(name)
         if name in self.by_name:
             self.by_name[name].handed_over = True
         self.release(name)
@@ -149,10 +149,10 @@ class ChannelTable:
 
     def free_flushed(self) -> bool:
         """Free the released channels that the latest flush covers; return if no other is left."""
-        hoarding = [channel for channel in self.public if channel.hoards]
-        for channel in hoarding:
+        to_free = [channel for channel in self.public if channel.is_worth_freeing]
+        for channel in to_free:
             channel.free_if_flushed()
-        return not any(channel.hoards for channel in hoarding)
+        return not any(channel.is_worth_freeing for channel in to_free)
 
     def supersede(self, exchange: str, epoch: int) -> None:
         """Stop reporting losses in the epochs of ``exchange`` before ``epoch``."""
@@ -174,7 +174,7 @@ class ChannelTable:
         self._remove(channel)
         self.to_reset.append(channel.name)
         if not channel.released:
-            channel.over = error = self._closed_error(channel.name, reason)
+            channel.error = error = self._closed_error(channel.name, reason)
             self.stopped.append((channel.name, error))
             if not channel.internal:
                 self._note_over(channel.name, reason)
@@ -201,13 +201,15 @@ class ChannelTable:
         """
         for channel in list(self.by_name.values()):
             channel.has_lost_rows = channel.exposed_rows > 0
-            if lost(channel) or (channel.bound and channel.known and not channel.finished):
-                channel.over = error
+            if lost(channel) or (
+                channel.fails_with_session and channel.known and not channel.finished
+            ):
+                channel.error = error
                 if channel.handed_over or not (channel.released or channel.internal):
                     self.losses.add(channel.name, error)
-            if channel.over or channel.finished:
+            if channel.error or channel.finished:
                 self._remove(channel)
-        self._over.clear()
+        self._closed_names.clear()
         self.connected({})
 
     def connected(self, known: Mapping[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:
@@ -239,9 +241,9 @@ class ChannelTable:
             self.resetting.add(channel.number)
 
     def _note_over(self, name: str, reason: str) -> None:
-        self._over[name] = reason
-        if len(self._over) > OVER_MAX:
-            del self._over[next(iter(self._over))]
+        self._closed_names[name] = reason
+        if len(self._closed_names) > CLOSED_NAMES_MAX:
+            del self._closed_names[next(iter(self._closed_names))]
 
     def _remove(self, channel: OutboundChannel) -> None:
         del self.by_name[channel.name], self.by_number[channel.number]

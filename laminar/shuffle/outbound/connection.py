@@ -132,7 +132,7 @@ class Link:
         """Queue ``message`` if there is room for it now."""
         if not self.session.offer(message):
             return False
-        if self._writer.sleeps is not None:
+        if self._writer.wakeup is not None:
             self.wake_writer()
         return True
 
@@ -176,9 +176,9 @@ class Link:
         return "" if self.alive else self.last_error
 
     def _check_open(self, channel: OutboundChannel) -> None:
-        if channel.over is not None:
-            self.session.losses.mark_reported(channel.name, channel.over)
-            raise channel.over
+        if channel.error is not None:
+            self.session.losses.mark_reported(channel.name, channel.error)
+            raise channel.error
         if self._draining or self.closed:
             raise self._closed_error()
 
@@ -228,7 +228,7 @@ class Link:
     async def wait_consumed(self, name: str) -> None:
         """Wait until the peer has consumed or closed channel ``name``; raises its loss."""
         channel = self.session.channels.get(name)
-        while channel is not None and channel.used and channel.over is None and not self.closed:
+        while channel is not None and channel.used and channel.error is None and not self.closed:
             await self._progress.wait()
         with suppress(ChannelClosedError):
             self.session.losses.check(name)
@@ -312,10 +312,10 @@ class Link:
         """Raise if connections keep losing all their data; ``sent`` is from before the Welcome."""
         duration_s, self._broken_after_s = self._broken_after_s, None
         rewound = any(channel.window.first_unsent < position for channel, position in sent)
-        if duration_s is None or not rewound or self.session.over:
+        if duration_s is None or not rewound or self.session.end_cause:
             self._budget.renew()
             return
-        self._budget.broke(duration_s, stalled_s, advanced=self.session.advanced)
+        self._budget.record_break(duration_s, stalled_s, advanced=self.session.advanced)
         if self._budget.exceeded:
             raise self.connector.give_up(self._config.reconnect_timeout_s)
 
@@ -323,15 +323,15 @@ class Link:
         self.connections += 1
         self.alive = True
         self._unused_connections = 1 if self.session.advanced else self._unused_connections + 1
-        over = self.session.over
-        if over is not None:
-            restarted = isinstance(over, PeerRestartedError)
-            self._note(PeerState.RESTARTED if restarted else PeerState.LOST, str(over))
-        self._note(PeerState.CONNECTED, str(over or ""))
+        cause = self.session.end_cause
+        if cause is not None:
+            restarted = isinstance(cause, PeerRestartedError)
+            self._note(PeerState.RESTARTED if restarted else PeerState.LOST, str(cause))
+        self._note(PeerState.CONNECTED, str(cause or ""))
 
     def _report_losses(self, channels: Iterable[OutboundChannel], error: RemoteError) -> None:
         """Report those of ``channels`` that ``error`` has failed, as no send may follow."""
-        lost = [channel for channel in channels if channel.over is error]
+        lost = [channel for channel in channels if channel.error is error]
         unawaited = [
             repr(failed.name) for failed in lost if not (failed.waiting or failed.internal)
         ]
@@ -453,8 +453,8 @@ class Link:
             return
         channels = list(session.channels.values())
         session.on_frame(frame)
-        if session.over is not None:  # a Welcome shows that the peer has lost the session
-            self._report_losses(channels, session.over)
+        if session.end_cause is not None:  # a Welcome shows that the peer has lost the session
+            self._report_losses(channels, session.end_cause)
 
     def _ping(self) -> None:
         self.session.ping()
@@ -487,12 +487,12 @@ class Link:
         Raises :class:`_Unused` if the session is unused and idle for ``reconnect_timeout_s``.
         """
         while not self._closing:
-            self._writer.sleeps = sleeps = anyio.Event()
+            self._writer.wakeup = wakeup = anyio.Event()
             with anyio.move_on_after(self._config.reconnect_timeout_s):
-                await sleeps.wait()
-            if self.session.waits_for_peer and sleeps.is_set():
+                await wakeup.wait()
+            if self.session.waits_for_peer and wakeup.is_set():
                 return
-            if self.session.unused and not sleeps.is_set():
+            if self.session.unused and not wakeup.is_set():
                 raise _Unused
 
 

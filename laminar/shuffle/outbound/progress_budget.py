@@ -32,7 +32,7 @@ class ProgressBudget:
         self._spent_s += min(seconds, self._charge_max_s)
         self._connections += 1
 
-    def broke(self, duration_s: float, stalled_s: float, *, advanced: bool) -> None:
+    def record_break(self, duration_s: float, stalled_s: float, *, advanced: bool) -> None:
         """Record a connection that lost data; it ``advanced`` if it delivered some too."""
         if advanced:
             self.renew()

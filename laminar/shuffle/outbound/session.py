@@ -77,7 +77,7 @@ class OutboundSession:
         """The newest flush token that the peer has confirmed."""
         self.advanced = False
         """Whether the latest Welcome reported more frames received than the previous one."""
-        self.over: RemoteError | None = None
+        self.end_cause: RemoteError | None = None
         """Why the peer's previous session ended, if the latest Welcome revealed that."""
         self.lost: RemoteError | None = None
         """The latest loss, for calls that were waiting when it happened."""
@@ -93,8 +93,8 @@ class OutboundSession:
         self._flush_wanted = 0
         self._flush_sent = 0
         self._flush_covers = 0
-        self._goodbye = b""
-        self._introduction: ClientHandshake | None = None
+        self._close_frame = b""
+        self._handshake: ClientHandshake | None = None
         self._proof = b""
         self.close_sent = False
         """Whether ``Close`` was handed to the connection: nothing follows."""
@@ -221,7 +221,7 @@ class OutboundSession:
 
     def request_close(self, reason: str) -> None:
         """Send CLOSE once everything queued is sent."""
-        self._goodbye = encode_frame(Kind.CLOSE, control.encode_close(Close(reason)))
+        self._close_frame = encode_frame(Kind.CLOSE, control.encode_close(Close(reason)))
 
     def ping(self) -> None:
         """Request a keepalive PING; its PONG confirms no new flush."""
@@ -273,8 +273,8 @@ class OutboundSession:
             self._config.cluster, self._local, self.incarnation, self.round, session=self._number
         )
         keys = () if self._keyring is None else self._keyring.keys
-        self._introduction = ClientHandshake(hello, keys, nonce)
-        return self._introduction.frame
+        self._handshake = ClientHandshake(hello, keys, nonce)
+        return self._handshake.frame
 
     def on_preface(self, preface: bytes) -> None:
         """Process the peer's preface.
@@ -282,8 +282,8 @@ class OutboundSession:
         Raises :class:`~laminar.errors.ProtocolError` if it is invalid or incompatible.
         """
         self.scheduler.version = negotiate(preface)
-        if self._introduction is not None:
-            self._introduction.peer_preface = preface
+        if self._handshake is not None:
+            self._handshake.peer_preface = preface
 
     def take_proof(self) -> bytes:
         """The answer to the peer's challenge, once; empty when there is none to give."""
@@ -317,13 +317,13 @@ class OutboundSession:
         body = frame.body_bytes()
         if frame.kind == Kind.CLOSE:
             self._on_close(control.decode_close(body))
-        if self.state is State.GREETING and self._introduction is not None:
+        if self.state is State.GREETING and self._handshake is not None:
             if frame.kind == Kind.CHALLENGE:
                 challenge = control.decode_challenge(body)
                 self._check_identity(challenge.node)
-                self._proof = self._introduction.answer(challenge)
+                self._proof = self._handshake.answer(challenge)
             elif frame.kind == Kind.WELCOME:
-                self._introduction.check_proven()
+                self._handshake.check_proven()
                 self._on_welcome(control.decode_welcome(body))
             else:
                 raise ProtocolError("order", f"{KIND_NAMES[frame.kind]} instead of Welcome")
@@ -391,21 +391,21 @@ class OutboundSession:
     def _check_peer_session(self, incarnation: Incarnation, since: int) -> None:
         """Detect whether the peer restarted or lost the session, and fail the exposed channels."""
         before, self._peer_session = self._peer_session, (incarnation, since)
-        self.over = None
+        self.end_cause = None
         if before is None or before == self._peer_session:
             return
         if before[0] == incarnation:
-            self.over = PeerLostError(
+            self.end_cause = PeerLostError(
                 f"peer {self.peer} abandoned the session: unconsumed data is lost",
                 peer=self.peer,
             )
         else:
-            self.over = PeerRestartedError(
+            self.end_cause = PeerRestartedError(
                 f"peer {self.peer} restarted: unconsumed data is lost", peer=self.peer
             )
         if any(channel.exposed for channel in self._table.public):
-            self.lost = self.over
-        self._table.reset(self.over, lambda channel: channel.exposed)
+            self.lost = self.end_cause
+        self._table.reset(self.end_cause, lambda channel: channel.exposed)
 
     def abandon(self, error: RemoteError) -> bool:
         """Abandon the peer, failing unconsumed data with ``error``; return whether there was any.
@@ -460,7 +460,7 @@ class OutboundSession:
             or self._ping
             or self._pong is not None
             or self._flush_sent < self._flush_wanted
-            or (self._goodbye and not self.close_sent)
+            or (self._close_frame and not self.close_sent)
         )
 
     def take(self, bytes_max: int, now: float = 0.0) -> list[Outgoing]:
@@ -491,9 +491,9 @@ class OutboundSession:
         ):
             self._flush_sent = self._flush_wanted
             buffers.append(encode_frame(Kind.PING, sequence=self._flush_sent))
-        if self._goodbye and not self.close_sent and self._all_sent():
+        if self._close_frame and not self.close_sent and self._all_sent():
             self.close_sent = True
-            buffers.append(self._goodbye)
+            buffers.append(self._close_frame)
 
     def _all_sent(self) -> bool:
         return all(channel.idle for channel in self._table.public)

@@ -28,16 +28,16 @@ class Writer:
     """The writer of one link, across its connections."""
 
     def __init__(self, session: OutboundSession, config: ShuffleConfig) -> None:
-        self.sleeps: anyio.Event | None = None
+        self.wakeup: anyio.Event | None = None
         """Set by :meth:`wake`; ``None`` while the writer is busy."""
         self._session = session
         self._config = config
 
     def wake(self) -> None:
         """Wake the writer if it is idle."""
-        if self.sleeps is not None:
-            self.sleeps.set()
-            self.sleeps = None
+        if self.wakeup is not None:
+            self.wakeup.set()
+            self.wakeup = None
 
     async def run(self, stream: ByteStream, renew: Callable[[], None]) -> None:
         """Send what the session has to send, and sleep while there is nothing.
@@ -58,13 +58,13 @@ class Writer:
                     if session.scheduler.bytes_sent > bytes_max:
                         renew()
                 else:
-                    self.sleeps = sleeps = anyio.Event()
-                    await sleeps.wait()
+                    self.wakeup = wakeup = anyio.Event()
+                    await wakeup.wait()
             await stream.send_eof()
         except StreamError:
             stream.close()  # the reader then fails and ends the connection
         finally:
-            self.sleeps = None
+            self.wakeup = None
 
     def _take_plain(self) -> Sequence[SendBuffer]:
         return cast("list[SendBuffer]", self._session.take(WRITE_BYTES))

@@ -112,7 +112,7 @@ class PartitionedShuffle:
         self.partitions = routing.local
         """The partitions of this node."""
         self._exchange = exchange(routing.partitioner)
-        self._exchange._output.bound = True
+        self._exchange._output.fails_with_peers = True
         self.name = self._exchange.name
         dictionary_bytes_max = self._exchange._sender.config.max_frame_bytes // 4
         self._collector = Collector(

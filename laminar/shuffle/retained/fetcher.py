@@ -445,7 +445,7 @@ class Fetcher:
     def _on_requests_lost(self, error: RemoteError, _consumed: int) -> None:
         peer = NodeId(error.peer)
         link = self._sender._links.get(peer)
-        is_alive_with_new_session = link is not None and error is link.session.over
+        is_alive_with_new_session = link is not None and error is link.session.end_cause
         if is_alive_with_new_session:
             self._resend_all(peer)
             return

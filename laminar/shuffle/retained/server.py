@@ -140,8 +140,8 @@ class BlockServer:
                     frame = await in_thread(encode, self._threads)
             else:
                 frame = self._encode_frame(response, schema, next_frame_bytes())
-            if channel.over is not None:  # the error that has terminated the channel
-                raise channel.over
+            if channel.error is not None:  # the error that has terminated the channel
+                raise channel.error
             channel.push_bytes(frame.buffers, frame.size, frame.compressible)
             schedule(link, channel)
             self.served_bytes += frame.size

@@ -32,7 +32,7 @@ def selection_of(names=NAMES, own=OWN, fanout=3):
         if name != own:
             other = view.merge_digest(Digest(name, 1, 0, 0, 0), 0.0, 0.0, rng)
             other.keys.set(ADDR_KEY, addr_of(name), 0.0)
-            view.become(other, MemberState.ALIVE, 0.0)
+            view.set_state(other, MemberState.ALIVE, 0.0)
     return PeerSelection(config, view), view
 
 
@@ -69,8 +69,8 @@ def test_fanout_grows_where_views_differ():
 def test_dead_nodes_are_contacted_occasionally():
     selection, view = selection_of()
     for name in "bc":
-        view.become(view.slots[name], MemberState.DEAD, 0.0)
-    view.become(view.slots["e"], MemberState.LEFT, 0.0)
+        view.set_state(view.slots[name], MemberState.DEAD, 0.0)
+    view.set_state(view.slots["e"], MemberState.LEFT, 0.0)
     chosen = [choose(selection, round_) for round_ in range(200)]
     times = sum(1 for names in chosen if {"b", "c"} & set(names))
     assert 30 < times < 120  # two of seven
@@ -90,7 +90,7 @@ def test_seeds_are_contacted_while_no_peer_has_an_address():
     selection._view.seeds = (SEED,)
     for slot in view.others():
         slot.keys = VersionedMap()
-        view.become(slot, MemberState.DEAD, 0.0)
+        view.set_state(slot, MemberState.DEAD, 0.0)
     assert all(choose(selection, round_) == [SEED] for round_ in range(10))
 
 

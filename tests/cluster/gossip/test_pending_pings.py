@@ -23,7 +23,7 @@ def test_a_ping_is_repeated_until_it_is_answered():
     ((node, ping),) = pings.take_due(pings.due)
     assert node == "a"
     assert not pings.has_failed(ping)
-    pings.again(ping, 10.25, LATE, 1.0)
+    pings.record_repeat(ping, 10.25, LATE, 1.0)
     assert pings.due == 10.5
     assert pings.has_failed(ping)
     assert ping.since == 10.0
@@ -44,9 +44,9 @@ def test_last_retry_is_due_at_the_deadline():
     pings = PendingPings(1.0)
     ping = pings.schedule_now("a", 10.0)
     assert pings.take_due(10.0) == [("a", ping)]
-    pings.again(ping, 10.0, 10.1, 1.0)
+    pings.record_repeat(ping, 10.0, 10.1, 1.0)
     assert pings.due == 10.1
-    pings.again(ping, 10.1, 10.1, 1.0)
+    pings.record_repeat(ping, 10.1, 10.1, 1.0)
     assert pings.due == 10.35
 
 

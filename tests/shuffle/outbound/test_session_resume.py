@@ -73,7 +73,7 @@ class TestSessionLoss:
         out.detach()
         out.offer(Data(rows(), "later"))
         connect(out, **changed)
-        assert isinstance(out.over, error)
+        assert isinstance(out.end_cause, error)
         first, *opening, data = taken(out)  # surviving channels resume where they were
         names = {control.decode_channel_name(f.body): f.sequence for f in (first, *opening)}
         assert names == {"idle": 1, "later": 1}
@@ -82,7 +82,7 @@ class TestSessionLoss:
             assert out.offer(Watermark(2, name))
         with pytest.raises(error) as caught:
             out.offer(Watermark(2, "lost"))
-        assert caught.value is out.over
+        assert caught.value is out.end_cause
         assert out.offer(Watermark(2, "lost"))
         out.losses.check_all()
 
@@ -129,7 +129,7 @@ class TestManyChannels:
 def test_a_detached_session_announces_no_channel_to_the_old_incarnation():
     out = opened()
     out.detach()
-    out.channel("x").bound = True
+    out.channel("x").fails_with_session = True
     assert taken(out) == []
     connect(out, incarnation=2)
     assert [frame.kind for frame in taken(out)] == [Kind.OPEN]

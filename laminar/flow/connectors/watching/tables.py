@@ -229,8 +229,8 @@ class TableFollower:
         if commit.restore:
             verb = "skipped" if self._skip_changes else "emitting"
             _log.warning("%s: %s %s, which brings back deleted rows", self, verb, commit.restore)
-        if commit.doubt and self._skip_changes:
-            _log.warning("%s: %s", self, commit.doubt)
+        if commit.warning and self._skip_changes:
+            _log.warning("%s: %s", self, commit.warning)
 
     def _name(self, file: SourceFile) -> str:
         """The name of a file as the folder has it, whatever links lead there."""

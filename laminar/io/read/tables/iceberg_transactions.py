@@ -30,7 +30,9 @@ def judged_by_transaction(
                 is_separate = ends.at(snapshots[min(other, other - step)])
                 name = f"snapshot {snapshots[other].snapshot_id}"
                 if is_separate is None and step == 1:
-                    judged[other] = judged[other]._replace(doubt=_doubt(name, commit.change))
+                    judged[other] = judged[other]._replace(
+                        warning=_repetition_warning(name, commit.change)
+                    )
                 if is_separate is not False:
                     break
                 change = f"{name} of the transaction of {commit.change}"
@@ -39,7 +41,7 @@ def judged_by_transaction(
     return judged
 
 
-def _doubt(appending: str, change: str) -> str:
+def _repetition_warning(appending: str, change: str) -> str:
     return (
         f"the rows of {appending} are emitted, but repeat earlier rows if it was committed "
         f"together with {change}. The metadata files that would tell are gone: raise the table's "

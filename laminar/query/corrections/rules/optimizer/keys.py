@@ -1,7 +1,7 @@
 """Hides the keys that DataFusion may wrongly take for constant, equal, sorted or unique.
 
 DataFusion omits sorts and groupings by such knowledge, so rows come out in the wrong order, or in
-the wrong groups. :mod:`.doubts` finds the columns that are affected.
+the wrong groups. :mod:`.false_properties` finds the columns that are affected.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from laminar.query.corrections.algebra.relations import (
 )
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_join, unknown
-from laminar.query.corrections.rules.optimizer.doubts import (
-    DoubtAnalysis,
-    Doubts,
+from laminar.query.corrections.rules.optimizer.false_properties import (
+    FalseProperties,
+    PropertyAnalysis,
     unique_row_numbers,
 )
 
 
-def hide_doubtful_keys(root: Relation, catalog: Catalog) -> Relation:
-    """Put a barrier around the doubtful keys of all sorts, groupings and windows in a query.
+def hide_unsafe_keys(root: Relation, catalog: Catalog) -> Relation:
+    """Put a barrier around the unsafe keys of all sorts, groupings and windows in a query.
 
     For example, DataFusion concludes from this condition that ``v`` is constant. It omits the
     sort, and returns the values 2 and 3 in the order in which they are stored::
@@ -80,10 +80,10 @@ def hide_group_uniqueness(root: Relation, catalog: Catalog) -> Relation:
 
 
 class _KeyHider:
-    """Applies :func:`hide_doubtful_keys` to the operators of one query, from the bottom up."""
+    """Applies :func:`hide_unsafe_keys` to the operators of one query, from the bottom up."""
 
     def __init__(self, root: Relation, catalog: Catalog) -> None:
-        self._analysis = DoubtAnalysis(root)
+        self._analysis = PropertyAnalysis(root)
         self._limited_outputs = _outputs_of_limited_groupings(root)
         self._catalog = catalog
 
@@ -92,15 +92,15 @@ class _KeyHider:
             return self._hide_unnest_input(rows)
         if not isinstance(rows, Sort | CallOperator):
             return rows
-        doubts = self._analysis.doubts_about(rows.input)
+        properties = self._analysis.false_properties_of(rows.input)
         if isinstance(rows, Sort):
-            return rel.resorted(rows, self._hide_all_if_doubtful(rows.expressions, doubts.sorted))
+            return rel.resorted(rows, self._hide_all_if_unsafe(rows.expressions, properties.sorted))
 
-        hidden_calls = self._hide_call_keys(rows, doubts.sorted)
+        hidden_calls = self._hide_call_keys(rows, properties.sorted)
         input_rows, calls = rel.with_arguments(rows.input, hidden_calls)
         corrected = replace(rows, input=input_rows, calls=calls)
         if isinstance(corrected, Aggregate):
-            return self._hide_group_keys(corrected, doubts)
+            return self._hide_group_keys(corrected, properties)
         return rel.selected(corrected, rows.columns)
 
     def _hide(self, key: Expr, variant: int) -> Expr:
@@ -108,26 +108,26 @@ class _KeyHider:
         self._catalog.faults.add(Fault.KEYS)
         return unknown(key, variant)
 
-    def _hide_all_if_doubtful(
-        self, keys: Sequence[Expr], doubtful: frozenset[Column]
+    def _hide_all_if_unsafe(
+        self, keys: Sequence[Expr], unsafe: frozenset[Column]
     ) -> Sequence[Expr]:
-        """Hide all ``keys`` if any of them is doubtful."""
-        if doubtful.isdisjoint(keys):
+        """Hide all ``keys`` if any of them is unsafe."""
+        if unsafe.isdisjoint(keys):
             return keys
         return [self._hide(key, position) for position, key in enumerate(keys)]
 
-    def _hide_group_keys(self, aggregate: Aggregate, doubts: Doubts) -> Relation:
-        """Hide the doubtful keys of ``GROUP BY``."""
+    def _hide_group_keys(self, aggregate: Aggregate, properties: FalseProperties) -> Relation:
+        """Hide the unsafe keys of ``GROUP BY``."""
         if aggregate.columns in self._limited_outputs or _may_have_equal_set_keys(aggregate):
-            doubtful = frozenset(aggregate.keys)
+            unsafe = frozenset(aggregate.keys)
         elif len(aggregate.keys) > 1:
-            doubtful = doubts.constant | doubts.unique_before_join
+            unsafe = properties.constant | properties.unique_before_join
         else:
-            doubtful = doubts.constant
+            unsafe = properties.constant
 
         key_values: list[Expr] = list(aggregate.keys)
         for position, key in enumerate(aggregate.keys):
-            if key in doubtful:
+            if key in unsafe:
                 key_values[position] = self._hide(key, position)
         input_rows, key_columns = rel.append_columns(aggregate.input, key_values)
         new_keys = dict(zip(aggregate.keys, key_columns, strict=True))
@@ -138,21 +138,21 @@ class _KeyHider:
         return Project(regrouped, items)
 
     def _hide_call_keys(
-        self, rows: CallOperator, doubtful: frozenset[Column]
+        self, rows: CallOperator, unsafe: frozenset[Column]
     ) -> list[tuple[Column, Call]]:
-        """Hide the doubtful keys in the ``ORDER BY`` and ``PARTITION BY`` of each call."""
+        """Hide the unsafe keys in the ``ORDER BY`` and ``PARTITION BY`` of each call."""
         first_variants = _first_variant_by_order(rows)
         may_run_backwards = _may_run_backwards(rows, order_count=len(first_variants))
         calls = []
         for output, call in rows.calls:
             order = list(call.order)
             keys_are_arguments = call.frame is None and (call.within_group or call.distinct)
-            is_doubtful = may_run_backwards or any(key.value in doubtful for key in call.order)
-            if is_doubtful and not keys_are_arguments:
+            is_unsafe = may_run_backwards or any(key.value in unsafe for key in call.order)
+            if is_unsafe and not keys_are_arguments:
                 for position, key in enumerate(call.order):
                     variant = first_variants[call.order] + position
                     order[position] = key._replace(value=self._hide(key.value, variant))
-            partition = self._hide_all_if_doubtful(call.partition, doubtful)
+            partition = self._hide_all_if_unsafe(call.partition, unsafe)
             calls.append((output, replace(call, order=tuple(order), partition=tuple(partition))))
         return calls
 

@@ -1,9 +1,9 @@
-"""Corrects conversions between instants and local times after 2099, with :mod:`.seasons`.
+"""Corrects conversions to and from local times after 2099, with :mod:`.daylight_saving`.
 
 DataFusion has no summer time then, so noon UTC on 2150-07-01 is 13:00 in Berlin, and not 14:00::
 
     before: hour(ts)
-    after:  CASE WHEN <ts is in a season> THEN hour(ts AT TIME ZONE '+02:00') ELSE hour(ts) END
+    after:  CASE WHEN <ts is in summer> THEN hour(ts AT TIME ZONE '+02:00') ELSE hour(ts) END
 
 That SQL is long, so the first plan only fails for a late time, and the query then starts again.
 It has no check where statistics rule out such a time.
@@ -31,7 +31,11 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unknown, unsimplified
 from laminar.query.corrections.rules.scalars.casts import CASTS
 from laminar.query.corrections.rules.sizes import scanned_table
-from laminar.query.corrections.rules.times.seasons import TABLE_END_S, Season, is_late
+from laminar.query.corrections.rules.times.daylight_saving import (
+    TABLE_END_S,
+    DaylightSaving,
+    is_late,
+)
 from laminar.query.corrections.rules.times.units import (
     COMBINING,
     COMPARISONS,
@@ -92,7 +96,7 @@ class _Corrector:
 
     def __init__(self, root: Relation, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._season = cache(partial(Season, catalog=catalog))
+        self._dst = cache(partial(DaylightSaving, catalog=catalog))
         self._tables: dict[Expr, Table] = {}
         for rows in rel.walk(root):
             if table := scanned_table(rows, catalog):
@@ -106,13 +110,13 @@ class _Corrector:
             return node
         if node.op in COMPARISONS and self._compares_day_with_early_constants(node):
             return node.with_args(map(_unchecked, node.args))
-        season = self._season_of(node.args)
-        if season is None:
+        dst = self._dst_of(node.args)
+        if dst is None:
             return self._convert(node, node.args[0]) if node.op in _CONVERSIONS else node
-        time = next(arg for arg in node.args if self._season_of([arg]))
+        time = next(arg for arg in node.args if self._dst_of([arg]))
         steps = [arg for arg in node.args if pat.is_interval(catalog.type_of(arg))]
         if node.op in ("+", "-") and steps:
-            return self._add(node, time, steps[0], season)
+            return self._add(node, time, steps[0], dst)
         if node.op in COMBINING:
             return self._combine(node, time)
         if node.op in (*DATE_PARTS, *_TRUNCATIONS):
@@ -120,12 +124,12 @@ class _Corrector:
             if field in _UNAFFECTED_FIELDS:
                 return node
             if node.op in _TRUNCATIONS and field not in ("hour", "minute"):
-                return self._truncate(node, time, season)
+                return self._truncate(node, time, dst)
         elif node.op not in _READERS:
             target = catalog.type_of(node)
             if not (pat.is_date(target) or pat.is_time(target) or is_text(target)):
                 return node
-        return self._choose(node, [time], lambda: self._read(node, time, season))
+        return self._choose(node, [time], lambda: self._read(node, time, dst))
 
     def _compares_day_with_early_constants(self, node: Expr) -> bool:
         """Whether a late day cannot change the outcome, so that a check only prevents pruning."""
@@ -134,9 +138,9 @@ class _Corrector:
             return False
         return all(arg in days or (arg.is_constant and self._is_early(arg)) for arg in node.args)
 
-    def _season_of(self, values: Sequence[Expr]) -> Season | None:
+    def _dst_of(self, values: Sequence[Expr]) -> DaylightSaving | None:
         zone = first_local_zone(values, self._catalog)
-        return self._season(zone) if zone and self._season(zone).shift_s else None
+        return self._dst(zone) if zone and self._dst(zone).shift_s else None
 
     def _choose(self, node: Expr, times: Sequence[Expr], corrected: Callable[[], Expr]) -> Expr:
         """Return ``node`` as it is, checked or corrected, by whether ``times`` can be late."""
@@ -182,19 +186,19 @@ class _Corrector:
         seconds = self._catalog.value_of(ticks(ex.cast(time, "Timestamp(s)")))
         return seconds is None or seconds < TABLE_END_S
 
-    def _read(self, node: Expr, time: Expr, season: Season) -> Expr:
+    def _read(self, node: Expr, time: Expr, dst: DaylightSaving) -> Expr:
         shows_offset = node.op in _TRUNCATIONS or is_text(self._catalog.type_of(node))
         if not shows_offset:
-            return node.replaced({time: season.to_clock(time)})
-        fixed = node.replaced({time: season.with_fixed_offset(time)})
+            return node.replaced({time: dst.to_clock(time)})
+        fixed = node.replaced({time: dst.with_fixed_offset(time)})
         fixed = cast_to(fixed, self._catalog.type_of(node), self._catalog)
-        return ex.case(season.contains(time), fixed, node)
+        return ex.case(dst.contains(time), fixed, node)
 
-    def _truncate(self, node: Expr, time: Expr, season: Season) -> Expr:
+    def _truncate(self, node: Expr, time: Expr, dst: DaylightSaving) -> Expr:
         def corrected() -> Expr:
-            return season.from_clock(node.with_args([node.args[0], season.to_clock(time)]))
+            return dst.from_clock(node.with_args([node.args[0], dst.to_clock(time)]))
 
-        # A long period can start in a season that has ended weeks before the time.
+        # A long period can start under an offset that has ended weeks before the time.
         is_long = field_of(node, self._catalog) in ("month", "quarter")
         return self._choose(node, [time, node] if is_long else [time], corrected)
 
@@ -202,7 +206,7 @@ class _Corrector:
         """Correct ``node`` if it reads ``value`` as a local time."""
         source = self._catalog.type_of(value)
         is_local = is_text(source) or (is_time_point(source) and not zone_of(source))
-        if not is_local or (season := self._season_of([node])) is None:
+        if not is_local or (dst := self._dst_of([node])) is None:
             return node
         has_no_offset = ex.TRUE
         if node.op in EPOCH_UNITS and len(node.args) > 1:
@@ -213,7 +217,7 @@ class _Corrector:
             readings = [ticks(ex.call("arrow_try_cast", value, name)) for name in types]
             has_no_offset = ex.infix("<>", *readings)
         watched = value if pat.is_timestamp(source) else node
-        return self._choose(node, [watched], lambda: season.from_clock(node, has_no_offset))
+        return self._choose(node, [watched], lambda: dst.from_clock(node, has_no_offset))
 
     def _combine(self, node: Expr, time: Expr) -> Expr:
         """Correct the implicit conversions of the local times that meet ``time``."""
@@ -235,7 +239,7 @@ class _Corrector:
             operands.append(operand if corrected is cast else corrected)
         return node if tuple(operands) == node.args else node.with_args(operands)
 
-    def _add(self, node: Expr, time: Expr, step: Expr, season: Season) -> Expr:
+    def _add(self, node: Expr, time: Expr, step: Expr, dst: DaylightSaving) -> Expr:
         """Add the months and days of ``step`` to the local time, and the rest to the instant."""
         parts = []
         for field in ("year", "month", "day"):
@@ -248,8 +252,8 @@ class _Corrector:
 
         def corrected() -> Expr:
             if step.is_constant and self._catalog.value_of(step).nanoseconds == 0:
-                return season.from_clock(ex.infix(node.op, season.to_clock(time), step))
-            moved = season.from_clock(ex.infix(node.op, season.to_clock(time), days))
+                return dst.from_clock(ex.infix(node.op, dst.to_clock(time), step))
+            moved = dst.from_clock(ex.infix(node.op, dst.to_clock(time), days))
             total = ex.infix(node.op, moved, ex.infix("-", step, days))
             return total if step.is_constant else ex.case(has_days, total, node)
 

@@ -1,7 +1,7 @@
 """Finds the columns that DataFusion may wrongly take for constant, sorted or unique.
 
-Such a column is *doubtful*. A doubt arises at one operator, and spreads upwards to every column
-that is computed from the doubtful one. :mod:`.keys` hides doubtful columns where they are keys.
+Such a false property arises at one operator, and spreads upwards to every column that is computed
+from the affected one. :mod:`.keys` hides these unsafe columns where they are keys.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
 """Operators ``f`` for which DataFusion concludes from ``f(x) = 1`` that ``x`` is constant."""
 
 
-class Doubts(NamedTuple):
+class FalseProperties(NamedTuple):
     """The columns of a relation, by what DataFusion may take them for."""
 
     constant: frozenset[Column]
@@ -42,37 +42,41 @@ class Doubts(NamedTuple):
     a column and further keys for unique by that column alone."""
 
 
-class DoubtAnalysis:
-    """Computes and caches the :class:`Doubts` of the relations of the query ``root``."""
+class PropertyAnalysis:
+    """Computes and caches the :class:`FalseProperties` of the relations of the query ``root``."""
 
     def __init__(self, root: Relation) -> None:
         self._pinned_columns = _columns_pinned_by_conditions(root)
-        self._doubts: dict[Relation, Doubts] = {}
+        self._properties: dict[Relation, FalseProperties] = {}
 
-    def doubts_about(self, rows: Relation) -> Doubts:
-        """Return the doubtful columns in the output of ``rows``."""
+    def false_properties_of(self, rows: Relation) -> FalseProperties:
+        """Return the unsafe columns in the output of ``rows``."""
         for relation in rel.walk(rows):
-            if relation not in self._doubts:
-                self._doubts[relation] = self._derive(relation)
-        return self._doubts[rows]
+            if relation not in self._properties:
+                self._properties[relation] = self._derive(relation)
+        return self._properties[rows]
 
-    def _derive(self, rows: Relation) -> Doubts:
-        """Combine the doubts that ``rows`` inherits from its inputs with the ones that it adds."""
-        inputs = [self._doubts[child] for child in rows.inputs]
-        constant = _inherit(rows, [doubts.constant for doubts in inputs])
-        ordered = _inherit(rows, [doubts.sorted for doubts in inputs])
-        unique = _inherit(rows, [doubts.unique for doubts in inputs])
-        unique_before_join = _inherit(rows, [doubts.unique_before_join for doubts in inputs])
+    def _derive(self, rows: Relation) -> FalseProperties:
+        """Combine the false properties that ``rows`` inherits with the ones that it adds."""
+        inputs = [self._properties[child] for child in rows.inputs]
+        constant = _inherit(rows, [properties.constant for properties in inputs])
+        ordered = _inherit(rows, [properties.sorted for properties in inputs])
+        unique = _inherit(rows, [properties.unique for properties in inputs])
+        unique_before_join = _inherit(
+            rows, [properties.unique_before_join for properties in inputs]
+        )
 
         pinned = self._pinned_columns.intersection(rows.columns)
-        constant = constant.union(_doubtful_constants(rows), pinned)
-        ordered = ordered.union(constant, _doubtful_sort_keys(rows))
+        constant = constant.union(_unsafe_constants(rows), pinned)
+        ordered = ordered.union(constant, _unsafe_sort_keys(rows))
         if isinstance(rows, Aggregate):
             unique = frozenset(rows.keys)
             unique_before_join = frozenset()
         elif isinstance(rows, Join) and rows.kind not in ("semi", "anti"):
             unique_before_join = unique
-        return Doubts(constant, ordered, unique | unique_row_numbers(rows), unique_before_join)
+        return FalseProperties(
+            constant, ordered, unique | unique_row_numbers(rows), unique_before_join
+        )
 
 
 def unique_row_numbers(rows: Relation) -> set[Column]:
@@ -107,7 +111,7 @@ def _equates_columns(condition: Expr) -> bool:
     return condition.op == "=" and all(isinstance(operand, Column) for operand in condition.args)
 
 
-def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
+def _unsafe_constants(rows: Relation) -> tuple[Column, ...]:
     """Return the columns for which ``rows`` makes DataFusion's knowledge of constants unsafe.
 
     DataFusion keeps a column constant although an outer join or a grouping set adds nulls to it.
@@ -125,7 +129,7 @@ def _doubtful_constants(rows: Relation) -> tuple[Column, ...]:
     return columns
 
 
-def _doubtful_sort_keys(rows: Relation) -> tuple[Column, ...]:
+def _unsafe_sort_keys(rows: Relation) -> tuple[Column, ...]:
     """Return the columns by which DataFusion cannot safely sort the output of ``rows``."""
     if isinstance(rows, Window):
         # A running minimum passes for sorted, although its nulls are not.
@@ -142,17 +146,17 @@ def _doubtful_sort_keys(rows: Relation) -> tuple[Column, ...]:
     return ()
 
 
-def _inherit(rows: Relation, doubtful_by_input: list[frozenset[Column]]) -> frozenset[Column]:
-    """Return the columns that ``rows`` passes on, or computes, from doubtful input columns."""
-    doubtful = frozenset[Column]().union(*doubtful_by_input)
+def _inherit(rows: Relation, unsafe_by_input: list[frozenset[Column]]) -> frozenset[Column]:
+    """Return the columns that ``rows`` passes on, or computes, from unsafe input columns."""
+    unsafe = frozenset[Column]().union(*unsafe_by_input)
     if isinstance(rows, Project):
-        return frozenset(output for output, value in rows.items if _visibly_uses(value, doubtful))
+        return frozenset(output for output, value in rows.items if _visibly_uses(value, unsafe))
     if not isinstance(rows, Union):
-        return doubtful.intersection(rows.columns)
+        return unsafe.intersection(rows.columns)
     outputs = set()
     for branch in rows.branches:
         for output, column in zip(rows.columns, branch.columns, strict=True):
-            if column in doubtful:
+            if column in unsafe:
                 outputs.add(output)
     return frozenset(outputs)
 

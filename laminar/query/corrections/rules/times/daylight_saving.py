@@ -1,6 +1,6 @@
 """Continues the daylight saving rule of a time zone after 2099, where DataFusion's table ends.
 
-DataFusion then keeps the offset of December all year. The *season* is the middle part of the year,
+DataFusion then keeps the offset of December all year. That is wrong for the midyear period,
 which has the other offset: summer time in the north, and standard time in the south.
 """
 
@@ -26,24 +26,24 @@ def _start_s(year: int, month: int) -> int:
 
 TABLE_END_S: Final = _start_s(2099, 12)
 _MEAN_YEAR_S: Final = 31_556_952
-_SEASON_DAYS: Final = (55, 325)
-"""Days of the year that enclose every season, but not the usual open ends around New Year."""
+_MIDYEAR_DAYS: Final = (55, 325)
+"""Days of the year that enclose every midyear period, but not the usual open ends at New Year."""
 _WEEK_S: Final = 7 * 86_400
 _STEP_S: Final = 900
 """All clocks change at a multiple of this time."""
 
 
 def is_late(time: Expr, catalog: Catalog) -> Expr:
-    """Build a cheap test for a timestamp that could be in a season that DataFusion lacks."""
+    """Build a cheap test for a timestamp that could be in a midyear period after 2099."""
     seconds = ex.call("greatest", _seconds(time, catalog), ex.number(TABLE_END_S))
-    first, last = (day * 86_400 for day in _SEASON_DAYS)
+    first, last = (day * 86_400 for day in _MIDYEAR_DAYS)
     # BETWEEN would compute the time twice.
     elapsed = ex.infix("%", ex.infix("-", seconds, ex.number(first)), ex.number(_MEAN_YEAR_S))
     return ex.infix("<=", elapsed, ex.number(last - first))
 
 
-class Season:
-    """The season of one zone, as DataFusion knows it from the last years of its table."""
+class DaylightSaving:
+    """The midyear period of one zone, as DataFusion knows it from the last years of its table."""
 
     def __init__(self, zone: str, catalog: Catalog) -> None:
         self._zone = zone
@@ -53,10 +53,10 @@ class Season:
         offsets = [self._offset(ex.number(_start_s(2099, month))) for month in (7, 12)]
         self._offset_s, december_s = catalog.value_of(ex.call("make_array", *offsets))
         self.shift_s: int = self._offset_s - december_s
-        """How far the clocks are ahead of DataFusion's in the season; 0 if they never change."""
+        """How far the clocks are ahead of DataFusion's in midyear; 0 if they never change."""
 
     def contains(self, time: Expr, delay_s: int = 0) -> Expr:
-        """Build the test for a season after 2099, which starts and ends ``delay_s`` later.
+        """Build the test for a midyear period after 2099, which starts and ends ``delay_s`` later.
 
         Clocks change on the first of some weekday from a fixed date on. So they have changed if
         the latest such weekday was not before that date.
@@ -73,7 +73,7 @@ class Season:
         return ex.case(is_late(time, self._catalog), is_within, ex.FALSE)
 
     def with_fixed_offset(self, time: Expr) -> Expr:
-        """Give a timestamp the season's offset as its zone."""
+        """Give a timestamp the midyear offset as its zone."""
         hours, minutes = divmod(abs(self._offset_s) // 60, 60)
         zone = f"{'-' if self._offset_s < 0 else '+'}{hours:02}:{minutes:02}"
         return ex.cast(time, f'Timestamp({unit_of(self._catalog.type_of(time))}, "{zone}")')
@@ -106,7 +106,7 @@ class Season:
 
     @cached_property
     def _changes(self) -> list[int]:
-        """The starts and ends of the season, in enough years for each possible date to occur."""
+        """The starts and ends of the period, in enough years for each possible date to occur."""
         now, before = (self._offset(ex.leaf("FIELD", f"(value - {lag})")) for lag in (0, _STEP_S))
         times = f"range({_start_s(2089, 1)}, {TABLE_END_S}, {_STEP_S})"
         query = f"(SELECT array_agg(value) FROM {times} WHERE {now.key} <> {before.key})"
