@@ -1,5 +1,28 @@
 """Barrier alignment: merges many inputs into one stream with a consistent cut per checkpoint.
 
+A snapshot must include the rows that each input sent before its barrier, and none after it. So an
+input that has delivered a barrier waits until all others have. The states of an input are::
+
+                   delivers the barrier
+        flowing ──────────────────────────▶ blocked        these two are *live*
+           │    ◀──────────────────────────    │
+           │        the alignment ends         │
+           └────────────────┬──────────────────┘
+                            ▼  End, leave() or dismiss()
+                           left ──a new incarnation sends──▶ returned
+
+* The items of a blocked input stay queued and unconsumed, so its window bounds them.
+* An input that has left counts as having delivered every barrier. Otherwise, one ended or lost
+  input would block all others forever.
+* The items of a returned input wait, because only the caller knows whether its state allows for
+  a restarted peer. A dismissed input cannot return: its items are dropped.
+* ``readmit()`` makes a left or returned input live. During an alignment it starts as blocked,
+  because its new incarnation may never send that barrier.
+
+One checkpoint is aligned at a time, from its first barrier until it is *aligned* (all live inputs
+have delivered it), *superseded* (an input delivered a later one) or *aborted* (by the caller).
+It is then *finished*, and so are all earlier ones: a single number remembers them all.
+
 Pure: takes received items and returns those that may be processed. The driver is
 :class:`~laminar.Exchange`; see ``docs/design/alignment.md``. The algorithm is
 that of Carbone et al., "Lightweight Asynchronous Snapshots for Distributed Dataflows" (2015).
@@ -91,16 +114,12 @@ class BarrierAligner(Generic[Item]):
     decodes it, and passes the message to :meth:`process`. Queued items are not consumed, so their
     flow-control window bounds them.
 
-    Each input is processed in order. One that has delivered the current barrier is *blocked* until
-    all live inputs have. The barrier is then emitted once, with the epoch and flags of the first
-    copy. An ended input counts as having delivered every barrier. The watermark is the minimum over
-    the live inputs that are not idle, and never regresses. While all are idle, it is the highest
-    watermark that any input has sent.
+    Each input is processed in order. A barrier is emitted once, with the epoch and flags of the
+    first copy. The watermark is the minimum over the live inputs that are not idle, and never
+    regresses. While all are idle, it is the highest watermark that any input has sent.
 
-    An input that skips a checkpoint causes :class:`Superseded`. Finished checkpoints are never
-    reopened. Dropped items are counted as ``duplicate`` or ``late`` (finished checkpoint),
-    ``aborted`` (aborted before any delivery), ``stranger`` (unknown input) or ``departed``
-    (dismissed input). See ``docs/design/alignment.md`` for lost and readmitted inputs.
+    Dropped items are counted as ``duplicate`` or ``late`` (finished checkpoint), ``aborted``
+    (aborted before any delivery), ``stranger`` (unknown input) or ``departed`` (dismissed input).
     """
 
     def __init__(self, inputs: Iterable[str], channel: str = DEFAULT_CHANNEL) -> None:

@@ -1,9 +1,30 @@
-"""The window: one mechanism for backpressure, bounded memory and resume.
+"""The window: one mechanism for backpressure, bounded memory and resume. Pure.
 
-Both sides count per channel what was sent and not yet consumed: bytes of DATA bodies, and
-the number of control frames, which have a separate limit. The sender retains exactly those frames,
-and can therefore retransmit whatever a broken connection lost.
-See ``docs/design/window.md``.
+A sender must keep a frame until it knows that no broken connection can lose it. A receiver must
+limit what it holds for a slow consumer. One rule does both: a frame counts against its channel's
+window from the moment it is queued until the consumer has taken it. Each frame passes through
+these states, in the order of the sequence numbers::
+
+    SendWindow       push()           take()                                     consume()
+                    ───────▶ unsent ─────────▶ in flight ──────────────────────────────────▶ freed
+                               ▲                 │   │                               ▲
+                               └─── rewind() ────┘   │ frame                         │ CREDIT
+                                                     ▼ receive()      consume()      │ report()
+    ReceiveWindow                                   held ─────────────▶ consumed ────┘
+
+* The sender *retains* unsent and in-flight frames. When they fill the window, the caller waits.
+* Only consumption frees a frame. If arrival did, a slow consumer would have to stop reading the
+  socket, and that would block the other channels of the connection.
+* After a reconnection, the receiver says what it has received, and ``rewind`` makes the later
+  frames unsent again. Credit is a sequence number, so a lost or repeated report is harmless.
+* A receiver reports after a quarter of the window, so that credit costs few frames.
+
+DATA bodies count in bytes. Control frames have a separate limit, so that a barrier can be queued
+behind a full window. One body may exceed the window if it is alone, or it could never be sent.
+
+A window bounds one channel. To bound all channels of a node, a receiver may allow only
+``exclusive_bytes`` in flight, and the sender must ``request`` a *grant* for more.
+See ``docs/design/window.md`` and ``docs/design/network-memory.md``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,29 @@
 """The receiving half of a session with one peer: ordering, credit and unconsumed frames.
 
+A session holds the state that must survive a broken connection: the channels by name, and how far
+each was received and consumed. The sender resumes from those positions, so the consumer sees no
+gap and no duplicate. The states of a session are::
+
+                  ┌─ attach() ─┐
+                  ▼            │    disconnected()
+    attach() ──▶ connected ────┴──────────────────────▶ disconnected
+                  │        ◀───────────────────────────     │
+                  │                   attach()              │
+                  └────────────── end() ──▶ ended ◀─────────┘
+
+* ``attach()`` may find the session still connected, because the sender can notice a break first.
+  Each HELLO has a *round*, and only a higher one is accepted, so a delayed connection cannot
+  replace its successor.
+* Channel numbers, unused grants and pending replies belong to one connection, and ``attach()``
+  discards them. Its WELCOME has the positions that lost replies would have reported.
+* While disconnected, the consumer keeps taking the frames that have arrived. The driver ends the
+  session after ``reconnect_timeout_s``.
+* The session also ends when the peer sends CLOSE, violates the protocol or is known to be dead,
+  and when a newer session of that peer connects (:mod:`.session_table`). Ending is final. A peer
+  that returns gets a new session, and sees from ``since`` in the WELCOME that its frames are lost.
+
 Pure: takes frames, and returns messages and replies. The I/O driver is
-:mod:`laminar.shuffle.receiver`.
+:mod:`laminar.shuffle.receiver`. See "Sessions" in ``docs/design/window.md``.
 """
 
 from __future__ import annotations

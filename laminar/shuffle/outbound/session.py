@@ -1,17 +1,17 @@
 """The sending half of a session with one peer: channels, their order on the wire, resume.
 
-Pure: takes messages and frames, and returns buffers to send. The I/O driver is
-:mod:`laminar.shuffle.sender`.
-
-States of the session, by what has happened to its newest connection::
+A session outlives its connections, so that a broken one loses nothing. Its states are::
 
     DETACHED ──hello()──▶ GREETING ──on_frame(Welcome)──▶ OPEN      (with keys: Challenge first)
         ▲                    │                             │
-        └────────────────────┴──────────detach()───────────┘
+        └────────────────────┴─────detach(), abandon()─────┘
 
-The session outlives the peer's. When a new incarnation of the peer answers, channels resume there,
-except those with unconsumed frames that may have reached the old one. Those fail, and their users
-are notified (:mod:`laminar.shuffle.outbound.loss_reports`).
+Callers may queue in any state, but channels are sent only when OPEN: the Welcome says where each
+resumes. If it shows that the peer has lost its half of the session, the *exposed* channels fail:
+those with unconsumed frames that may have reached the old half. Sending them again could duplicate
+rows. "Sessions" in ``docs/design/window.md`` has all cases and their reasons.
+
+Pure: takes messages and frames, and returns buffers. The I/O driver is :mod:`.connection`.
 """
 
 from __future__ import annotations

@@ -3,9 +3,19 @@
 Invariant: every request is answered, resent, or fails its read. The memory of a response is
 reserved in advance and its frames are consumed on arrival, so a stalled reader delays no other.
 
-A holder answers requests in order. While a holder is silent, the fetcher sends it *probes*, which
-are empty requests. If a probe is answered, all earlier unanswered requests were lost with a session
-and are resent. If a probe cannot be delivered, the link times out and the holder counts as lost.
+A request to a *holder*, the node that has an output, is pending until one of these happens::
+
+    answered   Its response arrives, and resolves its parts.
+    resent     A later request is answered first, or the holder has a new session. A holder answers
+               in order, so this one was lost. It keeps no state, so repeating a request is safe.
+    lost       The holder has left, is dead or unreachable, sends an invalid response, or is silent
+               for ``busy_timeout_s``. The read fails, and names the outputs to recompute.
+    failed     This node closes or cannot send. The read fails, but no output counts as lost.
+
+A response can vanish with a session after its request was consumed, and then no link has anything
+left to deliver. So the fetcher sends a silent holder *probes*, which are empty requests. An answer
+to one causes the resend, and a probe that cannot be delivered makes the link time out.
+See ``docs/design/retained-output.md`` for the budget and the timeouts.
 """
 
 from __future__ import annotations
