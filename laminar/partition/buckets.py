@@ -17,14 +17,13 @@ import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.gather import buffer_of, gather
-from laminar.partition.hashing import VNodes, null_mask, raw_values
+from laminar.partition.hashing import NANOSECONDS_PER_UNIT, VNodes, null_mask, raw_values
 from laminar.partition.murmur3 import Words, hash_bytes, hash_bytes_spark, hash_int, hash_long
 
 SPARK_SEED: Final = 42
 DECIMAL_DIGITS_MAX: Final = 38
 
 _LONG_DIGITS: Final = 18
-_NANOSECONDS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _DAY_MS: Final = 86_400_000
 _BYTES: Final = (
     pa.string(),
@@ -151,7 +150,7 @@ def _integers(array: Any, unit: str = "us") -> npt.NDArray[Any]:
     if pat.is_date64(kind):
         days: npt.NDArray[Any] = values // _DAY_MS
         return days
-    have, want = _NANOSECONDS[getattr(kind, "unit", unit)], _NANOSECONDS[unit]
+    have, want = NANOSECONDS_PER_UNIT[getattr(kind, "unit", unit)], NANOSECONDS_PER_UNIT[unit]
     if have > want:
         return values.astype(np.int64) * (have // want)
     return values // (want // have) if have < want else values

@@ -55,7 +55,7 @@ _MULTIPLIER_2: Final = np.uint64(0x94D049BB133111EB)
 _NAN_BITS: Final = np.uint64(0x7FF8000000000000)
 _MIX_BLOCK_ROWS: Final = 16_384  # the block and its scratch stay in the L2 cache
 
-_NANOSECONDS: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+NANOSECONDS_PER_UNIT: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _DAY_NANOSECONDS: Final = 86_400 * 10**9
 
 _PRIME: Final = 2**61 - 1
@@ -221,20 +221,22 @@ def _hash_date32(array: pa.Array[Any]) -> Hashes:
 
 
 def _hash_date64(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(raw_values(array, np.int64), _NANOSECONDS["ms"], _INSTANT)
+    return _hash_ticks(raw_values(array, np.int64), NANOSECONDS_PER_UNIT["ms"], _INSTANT)
 
 
 def _hash_timestamp(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(raw_values(array, np.int64), _NANOSECONDS[array.type.unit], _INSTANT)
+    return _hash_ticks(raw_values(array, np.int64), NANOSECONDS_PER_UNIT[array.type.unit], _INSTANT)
 
 
 def _hash_time(array: pa.Array[Any]) -> Hashes:
     ticks = raw_values(array, f"i{array.type.bit_width // 8}")
-    return _hash_ticks(ticks, _NANOSECONDS[array.type.unit], _TIME_OF_DAY)
+    return _hash_ticks(ticks, NANOSECONDS_PER_UNIT[array.type.unit], _TIME_OF_DAY)
 
 
 def _hash_duration(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(raw_values(array, np.int64), _NANOSECONDS[array.type.unit], _DURATION)
+    return _hash_ticks(
+        raw_values(array, np.int64), NANOSECONDS_PER_UNIT[array.type.unit], _DURATION
+    )
 
 
 def _hash_decimal(array: pa.Array[Any]) -> Hashes:

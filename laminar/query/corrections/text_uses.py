@@ -13,7 +13,6 @@ from functools import cache, reduce
 from operator import or_
 from typing import Final, TypeAlias
 
-import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type
@@ -23,7 +22,6 @@ from laminar.io.read.dirty_columns import TextUses
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery, case_results
-from laminar.query.corrections.faults import UncheckedError
 from laminar.query.corrections.rules.scalars.casts import CASTS
 
 InputColumn: TypeAlias = tuple[str, str]
@@ -78,7 +76,7 @@ def check_text_uses(root: rel.Relation, catalog: Catalog) -> None:
             if call.name in ("lag", "lead"):  # the default follows the value and the offset
                 uses = reduce(or_, finder.beside_text(call.args[::2]), uses)
     dirty = catalog.dirty_columns
-    kinds = {finder.name_of(column): finder.type_of(column) for column in dirty}
+    kinds = {finder.name_of(column): catalog.type_or_null(column) for column in dirty}
     if texts := uses.texts(kinds, uses.names):
         columns = (dirty[column] for column in dirty if finder.name_of(column) in texts)
         raise UsedAsTextError(frozenset(columns))
@@ -126,7 +124,7 @@ class _Finder:
             yield from self.beside_text(peers, is_ordered=node.op in _ORDERINGS)
             others = (peer for peer in peers if not self._sources(peer))
             columns = self._sources_of(peers)
-            if columns and any(is_number(self.type_of(peer)) for peer in others):
+            if columns and any(is_number(self._catalog.type_or_null(peer)) for peer in others):
                 yield TextUses(beside_numbers=frozenset(map(self.name_of, columns)))
 
     def beside_text(self, peers: Sequence[Expr], *, is_ordered: bool = False) -> Iterator[TextUses]:
@@ -141,7 +139,9 @@ class _Finder:
                 continue
             for column in columns:
                 # DataFusion reads times in many forms, such as 20260105.
-                is_time = pat.is_temporal(self.type_of(column)) and any(map(str.isdigit, string))
+                is_time = pat.is_temporal(self._catalog.type_or_null(column)) and any(
+                    map(str.isdigit, string)
+                )
                 names = frozenset([self.name_of(column)])
                 yield TextUses.beside_string(
                     names, string, spells_time=is_time, is_ordered=is_ordered
@@ -172,17 +172,10 @@ class _Finder:
 
     def _casts_text(self, cast: Expr, column: Column) -> bool:
         """Whether ``cast`` gives text, or reads a date such as 20260105."""
-        target, source = self.type_of(cast), self.type_of(column)
+        target, source = self._catalog.type_or_null(cast), self._catalog.type_or_null(column)
         return is_text(target) or (pat.is_date(target) and pat.is_integer(source))
 
     def _has_text(self, value: Expr) -> bool:
         if self._has_samples and not value.is_constant:  # it may be text in the sample alone
             return False
-        return any_type(self.type_of(value), lambda kind: is_text(storage(kind)))
-
-    def type_of(self, value: Expr) -> pa.DataType:
-        """The type of ``value``, or null if it has none."""
-        try:
-            return self._catalog.type_of(value)
-        except UncheckedError:  # it may become valid once a column within it is text
-            return pa.null()
+        return any_type(self._catalog.type_or_null(value), lambda kind: is_text(storage(kind)))

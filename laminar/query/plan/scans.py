@@ -105,11 +105,6 @@ def limit_of(scan: Operator) -> int | None:
 # -- columns -------------------------------------------------------------------------------------
 
 
-def file_fields(scan: Operator) -> list[Message]:
-    """Return the serialized Arrow fields of the files that ``scan`` reads."""
-    return config_of(scan).message(FileScanExecConf.SCHEMA).messages(Schema.COLUMNS)
-
-
 def fields_of(memory_scan: Operator) -> list[Message]:
     """Return the serialized Arrow fields of an in-memory table."""
     return memory_scan.message.message(MemoryScanExec.SCHEMA).messages(Schema.COLUMNS)

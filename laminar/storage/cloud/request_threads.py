@@ -39,14 +39,12 @@ class RequestThreads:
         self._pool.shutdown(wait, cancel_futures=True)
 
 
-def side_by_side(
-    call: Callable[[T], R], items: Iterable[T], width: int = REQUESTS_AT_ONCE
-) -> Generator[R, None, None]:
-    """``map``, with at most ``width`` results that are not consumed yet."""
-    with closing(RequestThreads(width)) as threads:
+def side_by_side(call: Callable[[T], R], items: Iterable[T]) -> Generator[R, None, None]:
+    """``map``, with at most :data:`REQUESTS_AT_ONCE` results that are not consumed yet."""
+    with closing(RequestThreads(REQUESTS_AT_ONCE)) as threads:
         started: deque[Future[R]] = deque()
         for item in items:
-            if len(started) == width:
+            if len(started) == REQUESTS_AT_ONCE:
                 yield started.popleft().result()
             started.append(threads.submit(call, item))
         while started:

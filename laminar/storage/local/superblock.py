@@ -35,11 +35,11 @@ class _Copy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Superblock:
-    """The superblock ``name`` on ``disk``. Disk errors propagate."""
+    """The superblock on ``disk``. Disk errors propagate."""
 
-    def __init__(self, disk: Disk, name: str = "superblock") -> None:
+    def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self._versions = {f"{name}-0": 0, f"{name}-1": 0}
+        self._versions = {"superblock-0": 0, "superblock-1": 0}
         """The version of each copy; 0 if it is missing or invalid."""
 
     def read(self) -> bytes | None:

@@ -118,6 +118,13 @@ class Catalog:
             self._expression_types[value] = self._infer_type(value)
         return self._expression_types[value]
 
+    def type_or_null(self, value: Expr) -> pa.DataType:
+        """Like :meth:`type_of`, but null if DataFusion refuses ``value``; planning reports that."""
+        try:
+            return self.type_of(value)
+        except UncheckedError:
+            return pa.null()
+
     def redefine(self, column: Column, value: Expr | pa.DataType) -> None:
         """Record that ``column`` is now computed by ``value``, which may have another type."""
         column.origin = value

@@ -62,7 +62,7 @@ def with_conversions(node: Expr, catalog: Catalog) -> Expr:
     converted = _converted(node, catalog)
     if converted == node:
         return node
-    if node.op in (*_CHOICES, "UNION", "CASE") and is_text(_type_of(node, catalog)):
+    if node.op in (*_CHOICES, "UNION", "CASE") and is_text(catalog.type_or_null(node)):
         return node  # DataFusion converts the other operands to text, and the texts must stay
     catalog.faults.add(Fault.CONVERSION)
     return converted
@@ -78,10 +78,10 @@ def _converted(node: Expr, catalog: Catalog) -> Expr:
     if node.op == "CAST":
         return _converted_cast(node, catalog)
     if node.op in ("+", "-") and any(operand.op == "PARAMETER" for operand in node.args):
-        if any(pat.is_temporal(_type_of(operand, catalog)) for operand in node.args):
+        if any(pat.is_temporal(catalog.type_or_null(operand)) for operand in node.args):
             return node.with_args(_with_type(operand, catalog) for operand in node.args)
         return node
-    if node.op == "ALLOP" and "<>" in node.template and is_uuid(_type_of(node.args[0], catalog)):
+    if node.op == "ALLOP" and "<>" in node.template and is_uuid(catalog.type_or_null(node.args[0])):
         return ex.negated(_converted(Expr("ANYOP", "({0} = ANY({1}))", node.args), catalog))
     if (operands := ex.value_and_list(node)) is not None:
         converted = dict(zip(operands, _unified_with_list(node, *operands, catalog), strict=True))
@@ -96,7 +96,7 @@ def _converted(node: Expr, catalog: Catalog) -> Expr:
 
 def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = False) -> list[Expr]:
     """Convert ``values`` so that DataFusion finds a common type for them."""
-    types = [_type_of(value, catalog) for value in values]
+    types = [catalog.type_or_null(value) for value in values]
     has_text = any(map(is_text, types))
     time_types = set(filter(pat.is_time, types))
     if has_text and any(map(is_uuid, types)):
@@ -116,8 +116,8 @@ def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = F
 
 def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -> tuple[Expr, Expr]:
     """Convert the operands of ``ANY``, ``ALL`` or ``array_has``."""
-    list_type: Any = _type_of(items, catalog)
-    value_type: Any = _type_of(value, catalog)
+    list_type: Any = catalog.type_or_null(items)
+    value_type: Any = catalog.type_or_null(value)
     if not is_list(list_type):
         return value, items
     item_type = list_type.value_type
@@ -130,7 +130,7 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
         value, *elements = _unified([value, *items.args], catalog, are_compared=True)
         if tuple(elements) != items.args:
             return value, items.with_args(elements)
-    if not pat.is_null(_type_of(node, catalog)):  # DataFusion accepts the operands
+    if not pat.is_null(catalog.type_or_null(node)):  # DataFusion accepts the operands
         return value, items
     are_times = pat.is_time(value_type) and pat.is_time(item_type)
     are_timestamps = pat.is_timestamp(value_type) and pat.is_timestamp(item_type)
@@ -143,10 +143,10 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
 
 def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:
     [value] = cast.args
-    casts_uuid = is_uuid(_type_of(value, catalog))
+    casts_uuid = is_uuid(catalog.type_or_null(value))
     if not casts_uuid and not _lacks_seconds(value, catalog):
         return cast  # the rule ``parse_without_seconds`` treats text that is no constant
-    target = _type_of(cast.with_args([ex.NULL]), catalog)
+    target = catalog.type_or_null(cast.with_args([ex.NULL]))
     if casts_uuid and is_text(target):
         groups = ex.string("(.{8})(.{4})(.{4})(.{4})"), ex.string("${1}-${2}-${3}-${4}-")
         digits = ex.call("encode", value, ex.string("hex"))
@@ -158,7 +158,7 @@ def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
     """Whether ``value`` is a constant, with a timestamp's text but no seconds."""
     text = ex.string_of(value)
     is_computed = text is None and value.is_constant and can_repeat(value, catalog)
-    if is_computed and is_text(_type_of(value, catalog)):
+    if is_computed and is_text(catalog.type_or_null(value)):
         with suppress(UncheckedError):  # an error may stand in a branch that no row takes
             text = catalog.constant_text(value)
     return WITHOUT_SECONDS.match(text or "") is not None
@@ -167,13 +167,13 @@ def _lacks_seconds(value: Expr, catalog: Catalog) -> bool:
 def _as_timestamp_text(value: Expr, catalog: Catalog) -> Expr:
     if value.op in ("STRING", "PARAMETER") and not _lacks_seconds(value, catalog):
         return value
-    if not is_text(_type_of(value, catalog)) or is_instant(value, catalog):  # as from nvl
+    if not is_text(catalog.type_or_null(value)) or is_instant(value, catalog):  # as from nvl
         return value
     return with_seconds(_with_type(value, catalog), catalog)
 
 
 def _as_uuid(value: Expr, catalog: Catalog) -> Expr:
-    if not is_text(_type_of(value, catalog)):
+    if not is_text(catalog.type_or_null(value)):
         return value
     if value.is_constant:
         return ex.cast(_uuid_literal(ex.string_of(value) or catalog.value_of(value)), _UUID)
@@ -195,7 +195,7 @@ def _uuid_literal(text: str | None) -> Expr:
 
 def _with_type(value: Expr, catalog: Catalog) -> Expr:
     """State the type of a parameter. DataFusion would infer it from the other operand."""
-    data_type = _type_of(value, catalog)
+    data_type = catalog.type_or_null(value)
     if value.op != "PARAMETER" or pat.is_null(data_type):
         return value
     return ex.cast(value, catalog.type_name(data_type))
@@ -211,11 +211,3 @@ def _with_unit_of(model: Any, data_type: Any) -> Any:
 
 def _precision(data_type: Any) -> int:
     return _UNITS.index(data_type.unit)
-
-
-def _type_of(value: Expr, catalog: Catalog) -> pa.DataType:
-    """The type of ``value``; null if DataFusion refuses it, which planning then reports."""
-    try:
-        return catalog.type_of(value)
-    except UncheckedError:
-        return pa.null()
