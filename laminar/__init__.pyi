@@ -1,6 +1,7 @@
 """The public names and their modules, for type checkers and for ``laminar.__getattr__``."""
 
 from laminar.admin.server import Admin as Admin
+from laminar.batch.summary import Summary as Summary
 from laminar.blocking import BlockingExchange as BlockingExchange
 from laminar.blocking import BlockingNode as BlockingNode
 from laminar.blocking import connect as connect
@@ -34,6 +35,7 @@ from laminar.context.functions import map_partitions as map_partitions
 from laminar.context.functions import sql as sql
 from laminar.errors import AdminRefusedError as AdminRefusedError
 from laminar.errors import AlreadyExistsError as AlreadyExistsError
+from laminar.errors import ArgumentError as ArgumentError
 from laminar.errors import Backpressure as Backpressure
 from laminar.errors import BatchTooLargeError as BatchTooLargeError
 from laminar.errors import ChannelClosedError as ChannelClosedError

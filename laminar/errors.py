@@ -5,6 +5,7 @@
     LaminarError
     ├── LocalError                 the caller: fix the call or the configuration
     │   ├── ConfigError            a setting is out of range or contradicts another
+    │   │   ├── ArgumentError      a keyword is unknown, or a value is of the wrong kind
     │   │   └── NewerFormatError   stored data was written by a newer release
     │   ├── ClosedError            the object was closed (or never entered)
     │   ├── UnknownPeerError       no address: not registered, not in the KV
@@ -102,6 +103,10 @@ class LocalError(LaminarError):
 
 class ConfigError(LocalError, ValueError):
     """A setting is out of range or contradicts another one."""
+
+
+class ArgumentError(ConfigError, TypeError):
+    """A call has an unknown keyword, or a value of the wrong kind, such as text for a number."""
 
 
 class ClosedError(LocalError):

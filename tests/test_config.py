@@ -156,7 +156,7 @@ def test_values_are_validated_by_default_unless_peers_are_authenticated(settings
         ({"datagram_bytes_max": 65508}, "between 512 and 65507"),
         ({"reordered_max": 65537}, "reordered_max must be at most 65536"),
         ({"senders_max": 0}, "senders_max must be greater than 0"),
-        ({"senders_max": "8"}, "senders_max must be a number, got the text '8'"),
+        ({"senders_max": "8"}, "senders_max must be a whole number, got text"),
         ({"sender_idle_s": -1.0}, "sender_idle_s must be greater than 0"),
     ],
 )

@@ -26,6 +26,7 @@ from laminar.blocking.retained import BlockingShuffleReader
 from laminar.blocking.shuffle import BlockingShuffle
 from laminar.cluster.gossip.member import Member
 from laminar.cluster.kv import ClusterKv, KvEvent
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ClosedError
 from laminar.model import NodeId, node_id
 from laminar.node.config import NodeConfig
@@ -48,6 +49,7 @@ from laminar.support.loop_thread import Block, Call, LoopThread, result_of
 _T = TypeVar("_T")
 
 
+@checks_arguments(config='pass laminar.NodeConfig("name", seeds=("HOST:PORT",))')
 def connect(config: NodeConfig, *, kv: ClusterKv | None = None) -> BlockingNode:
     """Create a :class:`~laminar.Node` for synchronous code.
 

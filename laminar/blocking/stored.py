@@ -20,6 +20,8 @@ from laminar.arrow.concatenation import Concatenator
 from laminar.blocking.portal import checked_timeout
 from laminar.blocking.retained import BlockingShuffleReader, Scans
 from laminar.config import ShuffleConfig
+from laminar.config.arguments import checks_arguments
+from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
@@ -56,6 +58,7 @@ THREAD_POOLS_MAX: Final = 4
 """The idle download threads of so many stores are kept."""
 
 
+@checks_arguments()
 @passes_interrupts
 def write_shuffle(
     name: str,
@@ -79,6 +82,7 @@ def write_shuffle(
     :meth:`Node.write_shuffle`. Raises :class:`~laminar.errors.StoreError` if the store still fails
     after retries.
     """
+    memory_limit = size_bytes(memory_limit, "memory_limit")
     options = WriteOptions(
         by, partitions, partition, boundaries, nulls, hash, schema, memory_limit, spill_dir
     )
@@ -86,6 +90,7 @@ def write_shuffle(
     return write_blocking(_outputs_of(os.getpid()), name, rows, options)
 
 
+@checks_arguments()
 def read_shuffle(
     outputs: ShuffleOutput | Iterable[ShuffleOutput],
     partitions: Partitions | None = None,
@@ -111,6 +116,7 @@ def drop_shuffle(name: str, *, store: StorePath) -> None:
     delete_shuffle(StoreFolder.of(store, name))
 
 
+@checks_arguments()
 @passes_interrupts
 def drop_outputs(
     outputs: ShuffleOutput | Iterable[ShuffleOutput], *, store: StorePath | None = None

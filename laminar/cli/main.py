@@ -27,6 +27,7 @@ from laminar.cli.options import (
 )
 from laminar.cli.options import map as map_options
 from laminar.cli.streams import open_closed, print_error, settle
+from laminar.config.flag_names import keeps_flags
 from laminar.errors import ConfigError
 from laminar.support.redaction import without_secrets
 
@@ -99,6 +100,7 @@ def build_parser() -> argparse.ArgumentParser:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
     open_closed()
+    token = keeps_flags.set(True)
     try:
         arguments = build_parser().parse_args(argv)
         command = import_module(f"laminar.cli.commands.{arguments.command}")
@@ -112,4 +114,5 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     finally:
+        keeps_flags.reset(token)
         settle()

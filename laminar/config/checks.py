@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 from laminar.errors import ConfigError
 from laminar.support.deprecation import deprecated
+from laminar.support.home_paths import expand_home
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -73,10 +74,15 @@ def check_positive(config: DataclassInstance) -> None:
             continue
         if not limit.name.endswith(_LIMITS):
             continue
-        if isinstance(value, str):
-            raise ConfigError(f"{limit.name} must be a number, got the text {value!r}")
         if not value > 0:  # also rejects NaN
             raise ConfigError(f"{limit.name} must be greater than 0, got {value!r}")
+
+
+def expand_paths(config: DataclassInstance, *names: str) -> None:
+    """Expand ``~`` in the settings ``names``, which are paths or None."""
+    for name in names:
+        if str(path := getattr(config, name)).startswith("~"):
+            object.__setattr__(config, name, expand_home(path))
 
 
 def check_boolean(config: DataclassInstance, name: str) -> None:

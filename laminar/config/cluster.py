@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from laminar.config.checks import MIB, check_order, check_positive, warn_if_set
+from laminar.config.arguments import checks_arguments
+from laminar.config.checks import MIB, check_order, check_positive, expand_paths, warn_if_set
 from laminar.errors import ConfigError
 
 _FORGOTTEN_MAX = 16384
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class DatagramConfig:
     """Size limits and replay protection for gossip datagrams."""
@@ -57,6 +59,7 @@ class DatagramConfig:
             raise ConfigError(f"reordered_max must be at most 65536, got {self.reordered_max}")
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class EtcdConfig:
     """Endpoints, credentials and timeouts for etcd."""
@@ -110,6 +113,7 @@ class EtcdConfig:
     """A file with the password, read at each authentication."""
 
     def __post_init__(self) -> None:
+        expand_paths(self, "ca", "certificate", "key", "password_file")
         endpoints: object = self.endpoints
         if not isinstance(endpoints, tuple) or not endpoints:
             raise ConfigError(
@@ -135,6 +139,7 @@ class EtcdConfig:
             raise ConfigError("set etcd.username with either etcd.password or etcd.password_file")
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class GossipConfig:
     """Gossip and failure detection settings. Use the same values on all nodes."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from laminar.config.checks import KIB, MIB, check_positive
+from laminar.config.arguments import checks_arguments
+from laminar.config.checks import KIB, MIB, check_positive, expand_paths
 from laminar.errors import ConfigError
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class ConsensusConfig:
     """Raft settings. Use the same values on all replicas."""
@@ -49,6 +51,7 @@ class ConsensusConfig:
             )
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class MetadataConfig:
     """Limits of the metadata store; the same on all nodes."""
@@ -89,6 +92,7 @@ class MetadataConfig:
             )
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class KubernetesConfig:
     """Location of the ConfigMap that holds the metadata store.
@@ -110,6 +114,7 @@ class KubernetesConfig:
     """Folder with the service account's ``token``, ``ca.crt`` and ``namespace``."""
 
     def __post_init__(self) -> None:
+        expand_paths(self, "account_folder")
         if not self.config_map:
             raise ConfigError("config_map must not be empty")
         if not self.api_server.startswith(("http://", "https://")):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from laminar.config.arguments import checks_arguments
 from laminar.config.checks import CHECKPOINTS_AHEAD_MAX, check_positive
 from laminar.errors import ConfigError
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class JobConfig:
     """Checkpoint and recovery settings. Use the same values on all nodes of a job."""

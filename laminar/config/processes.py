@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from laminar.config.checks import MIB, check_positive
+from laminar.config.arguments import checks_arguments
+from laminar.config.checks import MIB, check_positive, expand_paths
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class AdminConfig:
     """Settings of the admin HTTP server."""
@@ -41,8 +43,10 @@ class AdminConfig:
 
     def __post_init__(self) -> None:
         check_positive(self)
+        expand_paths(self, "token_file")
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class ShardsConfig:
     """Settings of several processes behind one address."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum, IntEnum
 from typing import Final, Literal
 
+from laminar.config.arguments import checks_arguments
 from laminar.config.checks import (
     CHANNELS_MAX,
     GIB,
@@ -18,6 +19,7 @@ from laminar.config.checks import (
     check_keys,
     check_order,
     check_positive,
+    expand_paths,
 )
 from laminar.errors import ConfigError
 from laminar.support.deprecation import deprecated
@@ -50,6 +52,7 @@ class _Default(IntEnum):
         return str(self.value)
 
 
+@checks_arguments()
 @defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
@@ -75,8 +78,10 @@ class TlsConfig:
 
     def __post_init__(self) -> None:
         check_boolean(self, "large_records")
+        expand_paths(self, "certificate", "key", "ca")
 
 
+@checks_arguments()
 @defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class ShuffleConfig:
@@ -283,6 +288,7 @@ class ShuffleConfig:
         return min(self.target_frame_bytes, max(1, self.max_frame_bytes // 2))
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class BusConfig:
     """Limits of the control bus."""

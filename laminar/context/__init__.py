@@ -11,6 +11,7 @@ The modules, from the API down::
     function_methods  the methods of a context that call a function
     keywords          the types and documentation of all keyword arguments
 
+    call              what the calls of queries and functions share
     sql_call          one call of ``Context.sql``, from its arguments to its result
     statement_runner  runs each statement: CREATE, DROP, SHOW TABLES or a query
     function_call     one call of such a method, from its arguments to its result

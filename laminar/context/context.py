@@ -13,38 +13,31 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, Unpack, overload
 
 import pyarrow as pa
 
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.hosts import serve_if_agent
-from laminar.batch.request.inputs import (
-    Data,
-    checked_data,
-    with_options,
-)
-from laminar.batch.request.keywords import InputKeywords, ReadKeywords, append_option_docs
+from laminar.batch.request.inputs import Data, checked_data, with_options, with_own_options
+from laminar.batch.request.keywords import InputKeywords, ReadKeywords, accepts_options
 from laminar.batch.request.options import (
     CallOptions,
     Name,
     ReadOptions,
     ReportOptions,
     WriteOptions,
-    accepts_options,
-    check_all_taken,
-    pop_options,
-    split_options,
+    option_group,
 )
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
-from laminar.batch.summary import OnProgress, Summary
+from laminar.batch.summary import Summary
+from laminar.config.arguments import checks_arguments
 from laminar.context import keywords
-from laminar.context.engine_threads import check_engine_threads
+from laminar.context.call import Call
 from laminar.context.function_methods import FunctionMethods
 from laminar.context.state import ContextState
 from laminar.errors import ClosedError, ConfigError, JobCancelledError
-from laminar.query.script import Parameters
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
@@ -55,8 +48,16 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
+_CALL_REMEDIES: Final = dict.fromkeys(
+    keywords.QueryKeywords.__annotations__.keys() - {*ReadKeywords.__annotations__, "dashboard"}
+    | {"out", "table"},
+    "options of a query or an output belong to its call",
+)
 
-@append_option_docs(WorkerKeywords, InputKeywords, ReadKeywords)
+
+@accepts_options(
+    WorkerKeywords, InputKeywords, ReadKeywords, inputs=keywords.INPUTS_REMEDY, **_CALL_REMEDIES
+)
 class Context(FunctionMethods):
     """A session that keeps its workers, inputs, tables and views for several queries and functions.
 
@@ -82,8 +83,6 @@ class Context(FunctionMethods):
 
     _is_persistent = True
 
-    @accepts_options(WorkerOptions, ReadOptions)
-    @passes_interrupts
     def __init__(
         self,
         inputs: Mapping[str, Data] | None = None,
@@ -91,7 +90,8 @@ class Context(FunctionMethods):
         dashboard: bool | str = False,
         **options: Unpack[keywords.ContextKeywords],
     ) -> None:
-        worker_options, read_options = split_options("Context", options, WorkerOptions, ReadOptions)
+        worker_options = option_group(WorkerOptions, options)
+        read_options = option_group(ReadOptions, options)
         state = ContextState(worker_options, read_options, is_persistent=self._is_persistent)
         self._state = state
         self._pid = os.getpid()
@@ -177,8 +177,7 @@ class Context(FunctionMethods):
             # The work of a cancelled call can outlast that call, and delay the next one.
             (running if running in callers else callers[0]).cancel(error)
 
-    @accepts_options(ReadOptions)
-    @passes_interrupts
+    @accepts_options(InputKeywords, **keywords.CONTEXT_REMEDIES)
     def register(self, name: str, data: Data, **options: Unpack[InputKeywords]) -> None:
         """Make ``data`` available to later calls as the input ``name``.
 
@@ -191,19 +190,19 @@ class Context(FunctionMethods):
         raises :class:`~laminar.errors.ConfigError`. ``DROP TABLE`` removes the input again, and
         never deletes your files.
         """
-        unknown_options = options.keys() - InputKeywords.__optional_keys__
-        check_all_taken("register", unknown_options)
-        read_options = ReadOptions(**dict[str, Any](options))
-        options_by_input = {option: {name: value} for option, value in read_options.given.items()}
+        read_options = option_group(ReadOptions, options)
         state = self._state
 
         def register(_: ExitStack) -> None:
             state.catalog.check_available(name, ("input", "table"), "use another name, or drop it")
-            named_inputs = with_options(state.describe_inputs({name: data}), options_by_input)
-            state.register_inputs(named_inputs, {name: data}, read_options.staging)
+            (described,) = state.describe_inputs({name: data})
+            state.register_inputs(
+                [with_own_options(described, read_options)], {name: data}, read_options.staging
+            )
 
         self._call(register)
 
+    @checks_arguments()
     @passes_interrupts
     def schema(self, query: str, *, udfs: Sequence[object] = ()) -> pa.Schema:
         """Return the Arrow schema of the result of ``query``, without running the query.
@@ -274,22 +273,14 @@ class Context(FunctionMethods):
         table: str | None = None,
         **options: Unpack[keywords.QueryKeywords],
     ) -> Summary | pa.RecordBatchReader | str: ...
-    @append_option_docs(keywords.QueryKeywords, *keywords.SHARED_GROUPS)
-    @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
-    @passes_interrupts
+    @accepts_options(keywords.QueryKeywords, *keywords.SHARED_GROUPS, **keywords.CONTEXT_REMEDIES)
     def sql(
         self,
         query: str,
         inputs: Mapping[str, Data] | None = None,
         *,
-        out: Name | None = None,
-        params: Parameters | None = None,
-        time_zone: str | None = None,
-        udfs: Sequence[object] = (),
         explain: bool = False,
-        partitions: int | None = None,
-        on_progress: OnProgress | None = None,
-        **options: Unpack[keywords.DataKeywords],
+        **options: Any,
     ) -> Summary | pa.RecordBatchReader | str:
         """Run SQL on the context's workers, with its inputs, tables and views.
 
@@ -301,45 +292,41 @@ class Context(FunctionMethods):
 
         ``query`` has one or more statements, separated by semicolons. Any statement can ``CREATE``
         or ``DROP`` a table or view; the last can also be a query, ``SHOW TABLES`` or ``DESCRIBE``.
+        ``EXPLAIN`` before the query returns its stages in the column ``plan``, and ``EXPLAIN
+        ANALYZE`` runs it and returns its measurements.
         ``inputs`` adds tables for this call only, which hide the context's of the same name.
 
         Returns a ``pyarrow.RecordBatchReader``, which can be read once and has no columns if there
         was no query. With ``out`` or ``table``, returns a
-        :class:`~laminar.repartition.summary.Summary`; with ``explain``, text.
+        :class:`~laminar.Summary`; with ``explain``, text.
 
         Raises the errors of :func:`laminar.sql`. If any statement fails, no table or view changes.
         """
         # Imported late, so that map_partitions alone does not wait for the query planner to load.
         from laminar.context.sql_call import SqlCall
 
-        remaining = dict[str, Any](options)
-        call_options = pop_options(CallOptions, remaining)
-        monitor = Monitor(
-            str(query), pop_options(ReportOptions, remaining), on_progress, self._dashboard
-        )
-        read_options, write_options = split_options("sql", remaining, ReadOptions, WriteOptions)
-        call = SqlCall(
+        options.update(query=query, data=_optional_data(inputs), explain=explain)
+        return self._run_job(SqlCall, str(query), options)
+
+    def _run_job(self, kind: type[Call[_T]], title: str, options: Mapping[str, Any]) -> _T:
+        """Build a call of that ``kind`` from ``options``, and run it."""
+        report_options = option_group(ReportOptions, options)
+        monitor = Monitor(title, report_options, options.get("on_progress"), self._dashboard)
+        call = option_group(
+            kind,
+            options,
             state=self._state,
             monitor=monitor,
-            query=query,
-            data=_optional_data(inputs),
-            out=out,
-            params=params,
-            time_zone=time_zone,
-            udfs=udfs,
-            explain=explain,
-            partitions=partitions,
-            call_options=call_options,
-            read_options=read_options,
-            write_options=write_options,
+            call_options=option_group(CallOptions, options),
+            read_options=option_group(ReadOptions, options),
+            write_options=option_group(WriteOptions, options),
         )
 
-        def run(result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader | str:
+        def run(result_cleanup: ExitStack) -> _T:
             with monitor:
-                check_engine_threads()
                 return call.run(result_cleanup)
 
-        return self._call(run, publishes=out is not None or write_options.table is not None)
+        return self._call(run, publishes=call.publishes)
 
     def _call(self, work: Callable[[ExitStack], _T], *, publishes: bool = False) -> _T:
         """Run one call in a thread of its own, out of the reach of signal handlers, and wait.

@@ -15,71 +15,47 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.batch.output.results import read_result
-from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.default_out import out_or_default
-from laminar.batch.request.inputs import (
-    STREAM,
-    Data,
-    with_options,
-)
-from laminar.batch.request.options import (
-    CallOptions,
-    Columns,
-    Name,
-    PerInput,
-    ReadOptions,
-    WriteOptions,
-)
+from laminar.batch.request.inputs import STREAM, Data, with_options, with_own_options
+from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
 from laminar.compute.function import BatchFunction, PackedFunction, identity_of, name_of
 from laminar.compute.keys import with_keys
+from laminar.context.call import Call
 from laminar.context.catalog import CatalogEntry
 from laminar.context.function_inputs import resolve_function_inputs, resolve_single_input
-from laminar.context.state import ContextState
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.statements import select_all
 
 
-@dataclass(slots=True, kw_only=True)
-class FunctionCall:
-    """The arguments of a method that calls a function, and the context on which they run.
+@dataclass(kw_only=True)
+class FunctionCall(Call[Summary | pa.RecordBatchReader]):
+    """The arguments of a method that calls a function.
 
     Raises ``ConfigError`` if the options of the output conflict.
     """
 
-    state: ContextState
-    monitor: Monitor
     function: Callable[..., object] | BatchFunction
     inputs: Any
     """The ``inputs`` of ``map_partitions``, or the ``data`` of ``map_batches``."""
     by: PerInput[Columns] = ()
-    out: Name | None
     into: str | None
     broadcast: Columns | Mapping[str, Data] = ()
-    partitions: int | None
-    resume: bool | str
-    call_options: CallOptions
-    read_options: ReadOptions
-    write_options: WriteOptions
+    resume: bool | str = False
 
     def __post_init__(self) -> None:
         options = self.write_options
         if not self.publishes and (options.partition_by or options.append):
             raise ConfigError("partition_by and append require out or table")
-        if self.into is not None and (self.publishes or not self.state.is_persistent):
+        if self.into is not None and self.publishes:
             raise ConfigError("into names a table of a laminar.Context, and excludes out and table")
         if not self.publishes:
             # Tables and returned results use Arrow IPC, the only format that keeps every type.
             default_compression = None if self.into is None else "lz4"
             compression = options.compression or default_compression
             self.write_options = replace(options, output_format="arrow", compression=compression)
-
-    @property
-    def publishes(self) -> bool:
-        """Whether the result goes to the user's folder or table."""
-        return self.out is not None or self.write_options.table is not None
 
     def run(self, result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader:
         """Run the call. The rows of a returned reader are in files that ``result_cleanup`` owns."""
@@ -116,8 +92,7 @@ class FunctionCall:
         if isinstance(self.function, BatchFunction):
             resolved = resolve_single_input(state.catalog, self.inputs)
             (only,) = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
-            options = {option: {only.name: value} for option, value in options.items()}
-            return with_options([only], options), resolved.data
+            return (with_own_options(only, self.read_options),), resolved.data
         resolved = resolve_function_inputs(state.catalog, self.inputs, self.by, self.broadcast)
         inputs = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
         inputs = with_keys(with_options(inputs, options), self.by, resolved.broadcast_names)

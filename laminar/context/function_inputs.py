@@ -65,7 +65,10 @@ def resolve_function_inputs(
 def resolve_single_input(catalog: Catalog, data: Data) -> FunctionInputs:
     """Resolve the ``data`` of ``map_batches``. A name in ``catalog`` hides a path of that name."""
     if isinstance(data, Mapping):
-        raise ConfigError("map_batches takes one input: pass its data or its name, not a mapping")
+        raise ConfigError(
+            "map_batches takes one input, so data cannot be a mapping: pass the input or its name, "
+            "or convert a dict of columns with pyarrow.table(columns)"
+        )
     name = data[0] if isinstance(data, list | tuple) and len(data) == 1 else data
     if isinstance(name, str) and name in catalog.kinds:
         return FunctionInputs([_input_from_catalog(catalog, name)], {}, [])

@@ -4,37 +4,22 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+from typing import Any, TypeVar, Unpack, overload
 
 import pyarrow as pa
 
-from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.inputs import (
-    Data,
-)
-from laminar.batch.request.keywords import append_option_docs
+from laminar.batch.request.inputs import Data
+from laminar.batch.request.keywords import accepts_options
 from laminar.batch.request.options import (
-    CallOptions,
     Columns,
     Name,
     PerInput,
-    ReadOptions,
-    ReportOptions,
-    WriteOptions,
-    accepts_options,
-    pop_options,
-    split_options,
 )
-from laminar.batch.summary import OnProgress, Summary
+from laminar.batch.summary import Summary
 from laminar.compute.function import BatchFunction, name_of
 from laminar.context import keywords
+from laminar.context.call import Call
 from laminar.context.function_call import FunctionCall
-from laminar.context.state import ContextState
-from laminar.support.interrupts import passes_interrupts
-
-if TYPE_CHECKING:
-    from laminar.batch.report.server import DashboardServer
 
 _T = TypeVar("_T")
 
@@ -42,11 +27,8 @@ _T = TypeVar("_T")
 class FunctionMethods(ABC):
     """The base class of :class:`laminar.Context`."""
 
-    _state: ContextState
-    _dashboard: DashboardServer | None
-
     @abstractmethod
-    def _call(self, work: Callable[[ExitStack], _T], *, publishes: bool = False) -> _T: ...
+    def _run_job(self, kind: type[Call[_T]], title: str, options: Mapping[str, Any]) -> _T: ...
 
     @overload
     def map_partitions(
@@ -92,22 +74,17 @@ class FunctionMethods(ABC):
         table: None = None,
         **options: Unpack[keywords.FunctionKeywords],
     ) -> pa.RecordBatchReader: ...
-    @append_option_docs(keywords.FunctionKeywords, *keywords.SHARED_GROUPS)
-    @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
-    @passes_interrupts
+    @accepts_options(
+        keywords.FunctionKeywords, *keywords.SHARED_GROUPS, **keywords.CONTEXT_REMEDIES
+    )
     def map_partitions(
         self,
         function: Callable[..., object],
         inputs: Mapping[str, Data] | Sequence[str] | None = None,
         *,
         by: PerInput[Columns],
-        out: Name | None = None,
         into: str | None = None,
-        broadcast: Columns | Mapping[str, Data] = (),
-        partitions: int | None = None,
-        resume: bool | str = False,
-        on_progress: OnProgress | None = None,
-        **options: Unpack[keywords.DataKeywords],
+        **options: Any,
     ) -> Summary | pa.RecordBatchReader:
         """Partition inputs by key, and call ``function`` per partition on the context's workers.
 
@@ -125,25 +102,14 @@ class FunctionMethods(ABC):
         ``into`` stores the results as a new table of the context, and cannot be combined with
         ``out``. Pass ``overwrite=True`` to replace an existing table.
 
-        Returns a :class:`~laminar.repartition.summary.Summary` with ``out``, ``table`` or ``into``,
+        Returns a :class:`~laminar.Summary` with ``out``, ``table`` or ``into``,
         and otherwise a ``pyarrow.RecordBatchReader``.
 
         :func:`laminar.map_partitions` describes the function's arguments and results, and
         the errors.
         """
-        return self._call_function(
-            "map_partitions",
-            function,
-            on_progress,
-            options,
-            inputs=inputs,
-            by=by,
-            broadcast=broadcast,
-            out=out,
-            into=into,
-            partitions=partitions,
-            resume=resume,
-        )
+        options.update(function=function, inputs=inputs, by=by, into=into)
+        return self._run_job(FunctionCall, name_of(function), options)
 
     @overload
     def map_batches(
@@ -185,20 +151,15 @@ class FunctionMethods(ABC):
         table: None = None,
         **options: Unpack[keywords.BatchKeywords],
     ) -> pa.RecordBatchReader: ...
-    @append_option_docs(keywords.BatchKeywords, *keywords.SINGLE_INPUT_GROUPS)
-    @accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions)
-    @passes_interrupts
+    @accepts_options(
+        keywords.BatchKeywords, *keywords.SINGLE_INPUT_GROUPS, **keywords.CONTEXT_REMEDIES
+    )
     def map_batches(
         self,
         function: Callable[..., object],
         data: Data,
         *,
-        out: Name | None = None,
         into: str | None = None,
-        batch_rows: int | None = None,
-        partitions: int | None = None,
-        resume: bool | str = False,
-        on_progress: OnProgress | None = None,
         **options: Any,
     ) -> Summary | pa.RecordBatchReader:
         """Call ``function`` on each batch of ``data``, on the context's workers, without a shuffle.
@@ -212,44 +173,6 @@ class FunctionMethods(ABC):
 
         :func:`laminar.map_batches` describes the function's arguments and results, and the errors.
         """
-        return self._call_function(
-            "map_batches",
-            BatchFunction(function, batch_rows),
-            on_progress,
-            options,
-            inputs=data,
-            out=out,
-            into=into,
-            partitions=partitions,
-            resume=resume,
-        )
-
-    def _call_function(
-        self,
-        method: str,
-        function: Callable[..., object] | BatchFunction,
-        on_progress: OnProgress | None,
-        options: Mapping[str, Any],
-        **arguments: Any,
-    ) -> Summary | pa.RecordBatchReader:
-        """``arguments`` are further fields of the :class:`FunctionCall`."""
-        remaining = dict(options)
-        call_options = pop_options(CallOptions, remaining)
-        report_options = pop_options(ReportOptions, remaining)
-        monitor = Monitor(name_of(function), report_options, on_progress, self._dashboard)
-        read_options, write_options = split_options(method, remaining, ReadOptions, WriteOptions)
-        call = FunctionCall(
-            state=self._state,
-            monitor=monitor,
-            function=function,
-            call_options=call_options,
-            read_options=read_options,
-            write_options=write_options,
-            **arguments,
-        )
-
-        def run(result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader:
-            with monitor:
-                return call.run(result_cleanup)
-
-        return self._call(run, publishes=call.publishes)
+        batch_function = BatchFunction(function, options.get("batch_rows"))
+        options.update(function=batch_function, inputs=data, into=into)
+        return self._run_job(FunctionCall, name_of(batch_function), options)

@@ -2,29 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict
-from typing import Any, Literal, Unpack, overload
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Literal, TypeVar, Unpack, overload
 
 import pyarrow as pa
 
 from laminar.batch.request.inputs import Data, checked_data
-from laminar.batch.request.keywords import append_option_docs
+from laminar.batch.request.keywords import accepts_options
 from laminar.batch.request.options import (
-    CallOptions,
     Columns,
     Name,
     PerInput,
-    ReadOptions,
-    ReportOptions,
-    WriteOptions,
-    accepts_options,
-    pop_options,
 )
-from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
-from laminar.batch.summary import OnProgress, Summary
+from laminar.batch.request.worker_options import WorkerKeywords
+from laminar.batch.summary import Summary
 from laminar.context.context import Context
 from laminar.context.keywords import (
+    INPUTS_REMEDY,
     SHARED_GROUPS,
     SINGLE_INPUT_GROUPS,
     BatchKeywords,
@@ -32,16 +26,25 @@ from laminar.context.keywords import (
     MapBatchesKeywords,
     MapKeywords,
     QueryKeywords,
-    SingleCallKeywords,
     SqlKeywords,
 )
-from laminar.query.script import Parameters
+
+_T = TypeVar("_T")
+
+_INTO_REMEDY: Final = "into names a table of a laminar.Context"
 
 
 class _SingleCallContext(Context):
     """A context whose workers start after its call is validated, and import only what it needs."""
 
     _is_persistent = False
+
+
+def _single_call(method: Callable[..., _T], *arguments: object, **options: Any) -> _T:
+    """Call ``method`` on a new context, which gets the worker options."""
+    names = options.keys() & WorkerKeywords.__annotations__.keys()
+    with _SingleCallContext(**{name: options.pop(name) for name in names}) as context:
+        return method(context, *arguments, **options)
 
 
 @overload
@@ -94,20 +97,9 @@ def sql(
     table: str | None = None,
     **options: Unpack[SqlKeywords],
 ) -> Summary | pa.RecordBatchReader | str: ...
-@append_option_docs(QueryKeywords, *SHARED_GROUPS, WorkerKeywords)
-@accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
+@accepts_options(QueryKeywords, *SHARED_GROUPS, WorkerKeywords, inputs=INPUTS_REMEDY)
 def sql(
-    query: str,
-    inputs: Mapping[str, Data] | None = None,
-    *,
-    out: Name | None = None,
-    params: Parameters | None = None,
-    time_zone: str | None = None,
-    udfs: Sequence[object] = (),
-    explain: bool = False,
-    partitions: int | None = None,
-    on_progress: OnProgress | None = None,
-    **options: Unpack[SingleCallKeywords],
+    query: str, inputs: Mapping[str, Data] | None = None, *, explain: bool = False, **options: Any
 ) -> Summary | pa.RecordBatchReader | str:
     """Run a SQL query across worker processes, which start and stop with this call.
 
@@ -121,7 +113,7 @@ def sql(
     polars frame, a Ray Dataset or a Dask DataFrame.
 
     Returns a ``pyarrow.RecordBatchReader`` of the result, in the query's order. With ``out`` or
-    ``table``, returns a :class:`~laminar.repartition.summary.Summary` once the files are published;
+    ``table``, returns a :class:`~laminar.Summary` once the files are published;
     with ``explain``, text. The summary's notes on the job are also logged.
 
     Raises :class:`~laminar.errors.QueryError` or another :class:`~laminar.errors.LaminarError`. A
@@ -130,19 +122,7 @@ def sql(
     Requires the ``sql`` extra. For several queries, use a :class:`~laminar.Context`, which starts
     the workers once and keeps tables.
     """
-    arguments: dict[str, Any] = {**options}
-    worker_options = pop_options(WorkerOptions, arguments)
-    arguments.update(
-        out=out,
-        params=params,
-        time_zone=time_zone,
-        udfs=udfs,
-        explain=explain,
-        partitions=partitions,
-        on_progress=on_progress,
-    )
-    with _SingleCallContext(**asdict(worker_options)) as context:
-        return context.sql(query, inputs, **arguments)  # type: ignore[no-any-return]
+    return _single_call(Context.sql, query, inputs, explain=explain, **options)
 
 
 @overload
@@ -175,19 +155,15 @@ def map_partitions(
     table: None = None,
     **options: Unpack[MapKeywords],
 ) -> pa.RecordBatchReader: ...
-@append_option_docs(FunctionKeywords, *SHARED_GROUPS, WorkerKeywords)
-@accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
+@accepts_options(
+    FunctionKeywords, *SHARED_GROUPS, WorkerKeywords, inputs=INPUTS_REMEDY, into=_INTO_REMEDY
+)
 def map_partitions(
     function: Callable[..., object],
     inputs: Mapping[str, Data],
     *,
     by: PerInput[Columns],
-    out: Name | None = None,
-    broadcast: Columns | Mapping[str, Data] = (),
-    partitions: int | None = None,
-    resume: bool | str = False,
-    on_progress: OnProgress | None = None,
-    **options: Unpack[SingleCallKeywords],
+    **options: Any,
 ) -> Summary | pa.RecordBatchReader:
     """Partition ``inputs`` by key and call ``function`` once per partition, in worker processes.
 
@@ -209,25 +185,13 @@ def map_partitions(
     ``threads`` only speed up reading.
 
     Returns a ``pyarrow.RecordBatchReader`` of all results. With ``out`` or ``table``, returns a
-    :class:`~laminar.repartition.summary.Summary` once the files are published.
+    :class:`~laminar.Summary` once the files are published.
 
     Raises :class:`~laminar.errors.FunctionError`, with the partition and the traceback, if the
     function fails, or another :class:`~laminar.errors.LaminarError`. A job that fails
     publishes nothing.
     """
-    arguments: dict[str, Any] = {**options}
-    worker_options = pop_options(WorkerOptions, arguments)
-    arguments.update(
-        by=by,
-        out=out,
-        broadcast=broadcast,
-        partitions=partitions,
-        resume=resume,
-        on_progress=on_progress,
-    )
-    with _SingleCallContext(**asdict(worker_options)) as context:
-        data = checked_data(inputs)
-        return context.map_partitions(function, data, **arguments)  # type: ignore[no-any-return]
+    return _single_call(Context.map_partitions, function, checked_data(inputs), by=by, **options)
 
 
 @overload
@@ -257,18 +221,9 @@ def map_batches(
     table: None = None,
     **options: Unpack[MapBatchesKeywords],
 ) -> pa.RecordBatchReader: ...
-@append_option_docs(BatchKeywords, *SINGLE_INPUT_GROUPS, WorkerKeywords)
-@accepts_options(CallOptions, ReportOptions, ReadOptions, WriteOptions, WorkerOptions)
+@accepts_options(BatchKeywords, *SINGLE_INPUT_GROUPS, WorkerKeywords, into=_INTO_REMEDY)
 def map_batches(
-    function: Callable[..., object],
-    data: Data,
-    *,
-    out: Name | None = None,
-    batch_rows: int | None = None,
-    partitions: int | None = None,
-    resume: bool | str = False,
-    on_progress: OnProgress | None = None,
-    **options: Any,
+    function: Callable[..., object], data: Data, **options: Any
 ) -> Summary | pa.RecordBatchReader:
     """Call ``function`` on each batch of ``data``, in worker processes, without a shuffle.
 
@@ -292,13 +247,4 @@ def map_batches(
     The results keep the order of the input, and the names of their files sort in that order.
     Workers, return values and errors are as for :func:`laminar.map_partitions`.
     """
-    worker_options = pop_options(WorkerOptions, options)
-    options.update(
-        out=out,
-        batch_rows=batch_rows,
-        partitions=partitions,
-        resume=resume,
-        on_progress=on_progress,
-    )
-    with _SingleCallContext(**asdict(worker_options)) as context:
-        return context.map_batches(function, data, **options)  # type: ignore[no-any-return]
+    return _single_call(Context.map_batches, function, data, **options)

@@ -14,17 +14,34 @@ from laminar.batch.request.keywords import (
     InputKeywords,
     ReadKeywords,
     ReportKeywords,
+    TargetKeywords,
     WriteKeywords,
 )
 from laminar.batch.request.options import Columns
 from laminar.batch.request.worker_options import WorkerKeywords
-from laminar.batch.summary import OnProgress
 from laminar.query.script import Parameters
 
-SHARED_GROUPS: Final = (InputKeywords, ReadKeywords, WriteKeywords, CallKeywords, ReportKeywords)
-"""The groups whose help a call with named inputs shows."""
+SINGLE_INPUT_GROUPS: Final = (
+    TargetKeywords,
+    InputKeywords,
+    WriteKeywords,
+    CallKeywords,
+    ReportKeywords,
+)
+SHARED_GROUPS: Final = (
+    TargetKeywords,
+    InputKeywords,
+    ReadKeywords,
+    WriteKeywords,
+    CallKeywords,
+    ReportKeywords,
+)
+"""The groups of a call with named inputs."""
 
-SINGLE_INPUT_GROUPS: Final = (InputKeywords, WriteKeywords, CallKeywords, ReportKeywords)
+INPUTS_REMEDY: Final = "name each input, as in {'orders': 'orders/'}"
+
+CONTEXT_REMEDIES: Final = dict.fromkeys(WorkerKeywords.__annotations__, "pass it to Context()")
+"""For the worker options, which the methods of a context do not take."""
 
 
 class ContextKeywords(WorkerKeywords, ReadKeywords):
@@ -32,56 +49,38 @@ class ContextKeywords(WorkerKeywords, ReadKeywords):
 
 
 class CommonKeywords(ReadKeywords, WriteKeywords, CallKeywords, ReportKeywords):
-    """The options of every call, except ``table``: overloads choose their return type by it."""
-
-
-class DataKeywords(CommonKeywords, total=False):
-    """The input, output, retry and report options, which every call takes."""
-
-    table: str | None
-
-
-class SingleCallKeywords(DataKeywords, WorkerKeywords):
-    """The options of every call, and the worker options for a call without a context."""
+    """The options of every call with named inputs, except those of its target."""
 
 
 class QueryKeywords(CommonKeywords, total=False):
     """Query options.
 
-    - ``out``: a folder or URI to write the result to, instead of returning its rows.
     - ``explain``: return the query's stages as text, without running it.
     - ``params``: a mapping with the values of ``$name``, or a list for ``$1``, ``$2`` and so on.
     - ``time_zone``: the time zone of all zone-aware timestamps, such as ``"Europe/Berlin"``.
     - ``udfs``: functions made with ``datafusion.udf``, ``udaf`` or ``udwf``.
     - ``partitions``: the number of partitions per shuffle. By default each fits the memory limit.
-    - ``on_progress``: a callback that periodically receives a
-      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     params: Parameters | None
     time_zone: str | None
     udfs: Sequence[object]
     partitions: int | None
-    on_progress: OnProgress | None
 
 
 class FunctionKeywords(CommonKeywords, total=False):
     """Function options.
 
     - ``by``: the key columns, or a mapping from each input's name to its key columns.
-    - ``out``: a folder or URI to write the result to, instead of returning its rows.
     - ``broadcast``: inputs that every call receives whole: their names, or names mapped to data.
     - ``resume``: keep the partitions that an interrupted run into ``out`` has finished. Pass a
       name, such as the day that the job computes, or True to require an unchanged program.
     - ``partitions``: the number of partitions. By default each partition fits the memory limit.
-    - ``on_progress``: a callback that periodically receives a
-      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     broadcast: Columns | Mapping[str, Data]
     resume: bool | str
     partitions: int | None
-    on_progress: OnProgress | None
 
 
 class BatchKeywords(InputKeywords, WriteKeywords, CallKeywords, ReportKeywords, total=False):
@@ -89,19 +88,15 @@ class BatchKeywords(InputKeywords, WriteKeywords, CallKeywords, ReportKeywords, 
 
     - ``batch_rows``: the most rows in a batch. Wide rows come in shorter batches, which fit the
       memory limit. By default a batch has some megabytes.
-    - ``out``: a folder or URI to write the result to, instead of returning its rows.
     - ``resume``: keep the partitions that an interrupted run into ``out`` has finished, and skip
       their input. Pass a name for the run, or True to require an unchanged program.
     - ``partitions``: the number of equal slices of the input, each of which gives one file. By
       default, each worker gets several.
-    - ``on_progress``: a callback that periodically receives a
-      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     batch_rows: int | None
     resume: bool | str
     partitions: int | None
-    on_progress: OnProgress | None
 
 
 class MapBatchesKeywords(BatchKeywords, WorkerKeywords):

@@ -14,54 +14,39 @@ from pathlib import Path
 import pyarrow as pa
 
 from laminar.batch.output.results import no_result, read_result
-from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.default_out import out_or_default
-from laminar.batch.request.inputs import (
-    STREAM,
-    Data,
-    with_options,
-)
-from laminar.batch.request.options import (
-    CallOptions,
-    Name,
-    ReadOptions,
-    WriteOptions,
-)
+from laminar.batch.request.inputs import STREAM, Data, with_options
+from laminar.batch.request.options import Name
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
+from laminar.context.call import Call
 from laminar.context.catalog import is_mentioned
-from laminar.context.state import ContextState
+from laminar.context.engine_threads import check_engine_threads
 from laminar.context.statement_runner import StatementRunner
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.job import SqlJob
 from laminar.query.script import Parameters, Session
-from laminar.query.statements import Statement, checked_statements, strip_explain_analyze
+from laminar.query.statements import Statement, checked_statements, strip_explain
 
 
-@dataclass(slots=True, kw_only=True)
-class SqlCall:
-    """The arguments of :meth:`laminar.Context.sql`, and the context on which they run."""
+@dataclass(kw_only=True)
+class SqlCall(Call[Summary | pa.RecordBatchReader | str]):
+    """The arguments of :meth:`laminar.Context.sql`."""
 
-    state: ContextState
-    monitor: Monitor
     query: str
     data: Mapping[str, Data]
     """The call's own ``inputs``, which hide catalog entries of the same name."""
-    out: Name | None
-    params: Parameters | None
-    time_zone: str | None
-    udfs: Sequence[object]
     explain: bool
-    partitions: int | None
-    call_options: CallOptions
-    read_options: ReadOptions
-    write_options: WriteOptions
+    params: Parameters | None = None
+    time_zone: str | None = None
+    udfs: Sequence[object] = ()
 
     def run(self, result_cleanup: ExitStack) -> Summary | pa.RecordBatchReader | str:
         """Run the call. Without ``out``, the result is in files that ``result_cleanup`` deletes."""
+        check_engine_threads()
         inputs = self._describe_inputs()
-        if self.write_options.table is not None:
+        if self.publishes:
             writing = self.write_options.output_options()
             self.out = out_or_default(self.out, writing, inputs, query=(self.query, self.params))
         folder = self.out
@@ -70,22 +55,26 @@ class SqlCall:
         job = self._build_job(inputs, folder)
 
         # EXPLAIN ANALYZE runs the rest of the script, and returns the monitor's measurements.
-        script_to_analyze = strip_explain_analyze(job.text, has_out=self.out is not None)
-        if script_to_analyze is not None:
+        script, heading = strip_explain(job.text, has_out=self.publishes)
+        if heading == "analyze":
             self.monitor.is_watched = True
-        script = script_to_analyze or job.text
-        ddl_statements, last_statement = self._split_script(script)
+        explains = self.explain or heading == "explain"
+        ddl_statements, last_statement = self._split_script(script, explains)
 
-        runner = self._prepare_runner(job, self._without_unused_data(inputs, script))
+        runner = self._prepare_runner(job, self._without_unused_data(inputs, script), explains)
         for statement in ddl_statements:
             runner.run_ddl(statement)
             self.state.job_runner.pools.caller.check()
         if self.explain:
             return runner.explain(last_statement)
+        if explains:
+            plan = runner.explain(last_statement)
+            self.state.catalog = runner.catalog
+            return pa.table({"plan": [plan]}).to_reader()
         summary = runner.run(last_statement)
         self.state.catalog = runner.catalog
 
-        if script_to_analyze:
+        if heading == "analyze":
             return pa.table({"plan": [self.monitor.analysis()]}).to_reader()
         if summary is None:
             return no_result()
@@ -116,7 +105,7 @@ class SqlCall:
             calls=self.call_options,
         )
 
-    def _split_script(self, script: str) -> tuple[list[Statement], Statement]:
+    def _split_script(self, script: str, explains: bool) -> tuple[list[Statement], Statement]:
         """Return the leading CREATE and DROP statements, and the last statement.
 
         Raises ``QueryError``, and ``ConfigError`` if they conflict with ``out`` or ``explain``.
@@ -127,7 +116,7 @@ class SqlCall:
         if self.explain and any(statement.stores_rows for statement in ddl_statements):
             raise ConfigError("explain runs nothing, so create the earlier tables in another call")
         # explain also accepts CREATE TABLE AS, and shows the stages of its query.
-        needs_result = self.out is not None or (self.explain and not last.stores_rows)
+        needs_result = self.out is not None or (explains and not last.stores_rows)
         if needs_result and not last.has_result:
             raise ConfigError(
                 "out and explain require a query, but the last statement has no result"
@@ -144,13 +133,15 @@ class SqlCall:
                 remaining.append(named_input)
         return remaining
 
-    def _prepare_runner(self, job: SqlJob, inputs: Sequence[NamedInput]) -> StatementRunner:
+    def _prepare_runner(
+        self, job: SqlJob, inputs: Sequence[NamedInput], explains: bool
+    ) -> StatementRunner:
         """Stage ``inputs``, and reserve workers unless a single call only explains its query."""
         state = self.state
         staging = self.read_options.staging
         staged_inputs = state.stage_inputs(inputs, self.data, staging, self.out)
         job = replace(job, spec=job.spec.with_inputs(staged_inputs))
-        if state.is_persistent or not self.explain:
+        if state.is_persistent or not explains:
             job = state.job_runner.reserve_query_workers(job)
         return StatementRunner(
             job, state.catalog, state.job_runner, state.storage, staging, self.monitor

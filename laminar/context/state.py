@@ -13,16 +13,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.inputs import (
-    Data,
-    input_names,
-    make_named_inputs,
-)
-from laminar.batch.request.options import (
-    Name,
-    ReadOptions,
-    WriteOptions,
-)
+from laminar.batch.request.inputs import Data, input_names, make_named_inputs
+from laminar.batch.request.options import Name, ReadOptions, WriteOptions
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.context.catalog import Catalog, CatalogEntry
@@ -58,7 +50,7 @@ class ContextState:
 
         Data that is not in files has the placeholder ``STREAM`` as its source until it is staged.
         """
-        sources = {name: input_names(value) for name, value in data.items()}
+        sources = {name: input_names(value, f"input {name!r}") for name, value in data.items()}
         return make_named_inputs(sources, InputOptions(), **self._default_read_options)
 
     def stage_inputs(

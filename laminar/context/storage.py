@@ -26,6 +26,7 @@ from laminar.io.naming import natural_key
 from laminar.io.read.sources import on_filesystem, reason
 from laminar.io.write.block_files import REMEDY, block_folder
 from laminar.io.write.temporary_folder import temporary_folder
+from laminar.support.home_paths import expand_home
 
 
 class _FileGroup(NamedTuple):
@@ -43,7 +44,7 @@ class Storage:
     def __init__(self, worker_options: WorkerOptions, staging: Name | None) -> None:
         self._worker_options = worker_options
         if staging is not None:
-            staging = os.fspath(staging)
+            staging = expand_home(staging)
             if staging and not is_uri(staging):
                 staging = os.path.abspath(staging)
         self._default_staging = staging
@@ -95,7 +96,7 @@ class Storage:
             raise ConfigError(f"on a cluster, the rows of {name!r} need shared storage: {REMEDY}")
         with ExitStack() as cleanup:
             if staging:
-                parent = str(cleanup.enter_context(block_folder(os.fspath(staging), "table")))
+                parent = str(cleanup.enter_context(block_folder(expand_home(staging), "table")))
             else:
                 parent = str(cleanup.enter_context(temporary_folder()))
             folder = below(parent, "rows")

@@ -30,7 +30,7 @@ Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | Mapping[str, Any] |
 Condition: TypeAlias = pc.Expression | Callable[[pa.RecordBatch], object]
 """``pc.field("price") > 100``, or a function that returns a boolean array."""
 
-FoldFunction: TypeAlias = "Callable[[KeyedState, pa.RecordBatch], ArrowData | None]"
+FoldFunction: TypeAlias = Callable[["KeyedState", pa.RecordBatch], ArrowData | None]
 """Updates the state from a batch and returns the rows to emit."""
 
 

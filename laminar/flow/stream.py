@@ -7,17 +7,18 @@ optional ``name`` of a source, stateful step or sink identifies it when a change
 from __future__ import annotations
 
 import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Final, Literal, SupportsFloat, TypeAlias
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow import steps
 from laminar.flow.change_order import is_in_order, order_warnings
-from laminar.flow.connectors.sinks import Sink
+from laminar.flow.connectors.sinks import Sink, check_sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.flow.operators.ranking import Ranking
@@ -53,6 +54,7 @@ class Stream:
     time: str | None = None
     """The event-time column."""
 
+    @checks_arguments()
     def map(self, function: Function) -> Stream:
         """Transform each batch.
 
@@ -62,6 +64,7 @@ class Stream:
         """
         return self._then(steps.Map(function))
 
+    @checks_arguments(condition='write it as pyarrow.compute.field("k") > 1')
     def filter(self, condition: Condition) -> Stream:
         """Keep the rows for which ``condition``, an Arrow expression or a function, is true."""
         return self._then(steps.Filter(condition))
@@ -70,7 +73,9 @@ class Stream:
         """Merge streams that have the same columns, keeping duplicates."""
         for other in others:
             if not isinstance(other, Stream):
-                raise ConfigError(f"union takes streams before key_by, got {type(other).__name__}")
+                raise ConfigError(
+                    f"others must be streams before key_by, got {type(other).__name__}"
+                )
             if other.time != self.time:
                 raise ConfigError(
                     f"the streams of a union need the same event-time column, got {self.time!r} "
@@ -79,6 +84,7 @@ class Stream:
         inputs = tuple(stream.step for stream in (self, *others))
         return replace(self, step=Step(steps.Union(), inputs))
 
+    @checks_arguments()
     def event_time(
         self,
         column: str,
@@ -99,6 +105,7 @@ class Stream:
         lateness_us = micros(lateness, "lateness")
         return self._timed(steps.EventTime(column, lateness_us, idle_us, future_us))
 
+    @checks_arguments()
     def processing_time(self, column: str = "processing_time") -> Stream:
         """Set ``column`` to the UTC time at which each row is read, and use it as event time.
 
@@ -106,6 +113,7 @@ class Stream:
         """
         return self._timed(steps.EventTime(column, processing=True))
 
+    @checks_arguments()
     def key_by(self, *columns: str) -> KeyedStream:
         """Send all rows with equal values in ``columns`` to the same worker."""
         names = key_names(columns)
@@ -113,7 +121,7 @@ class Stream:
 
     def write(self, sink: Sink, *, name: str | None = None) -> Job:
         """Write each row exactly once. For several sinks, see :func:`laminar.flow.combine`."""
-        _check_sink(sink)
+        check_sink(sink, "sink")
         rows, name = self, _checked_name(name)
         if isinstance(sink, StagedSink) and (changes := sink.changes):
             for warning in order_warnings(self.step, changes):
@@ -164,8 +172,7 @@ class KeyedStream:
 
         To regroup the results of another window, key them by ``window`` and omit ``length``.
         """
-        if late is not None:
-            _check_sink(late)
+        _check_late(late)
         time = self._time("a window")
         if (length is None) != (WINDOW in self.columns):
             raise ConfigError("pass a window length, or key by `window` and omit it")
@@ -189,8 +196,7 @@ class KeyedStream:
         Results have the first timestamp as ``window``, and the last one plus ``gap`` as
         ``window_end``, their event time. Rows behind the watermark are late.
         """
-        if late is not None:
-            _check_sink(late)
+        _check_late(late)
         if {WINDOW, WINDOW_END} & set(self.columns):
             raise ConfigError("a session adds `window` and `window_end`: rename the key column")
         session = steps.Session(self._time("a session"), _positive(gap, "gap"), late)
@@ -205,8 +211,9 @@ class KeyedStream:
 
         Expiry is exact. The memory is freed up to an eighth of ``duration`` later.
         """
-        return replace(self, expiry=steps.Ttl(self._time("a ttl"), _positive(duration, "ttl")))
+        return replace(self, expiry=steps.Ttl(self._time("a ttl"), _positive(duration, "duration")))
 
+    @checks_arguments()
     def fold(
         self,
         function: FoldFunction,
@@ -261,7 +268,7 @@ class KeyedStream:
         if steps.emits_updates(self.stream.step):
             time = None  # updates have no timestamp, and arrive in order
             if any(function in ("count", "sum", "mean") for _, _, function in wanted):
-                _warn_of_updates("aggregate")
+                _warn_of_updates("aggregate", stacklevel=3)
         aggregates = Aggregates(self._state_key, wanted, time)
         if time == WINDOW and aggregates.is_ordered:
             # A new window overwrites the column that orders the rows.
@@ -270,6 +277,7 @@ class KeyedStream:
             return keyed._fold(replace(aggregates, time=_ORDER), name)
         return self._fold(aggregates, name)
 
+    @checks_arguments()
     def top(
         self,
         n: int,
@@ -287,13 +295,13 @@ class KeyedStream:
         window, the whole ranking of the keys in each batch is emitted.
         """
         names = [by] if isinstance(by, str) else list(by)
-        directions = [descending] * len(names) if isinstance(descending, bool) else descending
+        directions = descending if isinstance(descending, Sized) else [descending] * len(names)
         if n < 1 or n != int(n):
             raise ConfigError(f"n must be a positive integer, got {n!r}")
         if not names or len(names) != len(directions):
             raise ConfigError("top needs at least one sort column, and one `descending` for each")
         if steps.emits_updates(self.stream.step):
-            _warn_of_updates("top")
+            _warn_of_updates("top", stacklevel=4)
         order = tuple(zip(names, directions, strict=True))
         known = (self.stream.time, *steps.result_key(self.stream.step))
         used = (*names, *self._state_key)
@@ -305,6 +313,7 @@ class KeyedStream:
         self._check_running("deduplicate")
         return self._fold(steps.Deduplicate(), name)
 
+    @checks_arguments(late="pass (left_sink, right_sink)", other="call key_by on it")
     def join(
         self,
         other: KeyedStream,
@@ -327,6 +336,7 @@ class KeyedStream:
         """
         return self._join(other, within, how, right_columns, late, name, asof=False)
 
+    @checks_arguments(late="pass (left_sink, right_sink)", other="call key_by on it")
     def join_asof(
         self,
         other: KeyedStream,
@@ -418,8 +428,8 @@ def read(source: Source, *, name: str | None = None) -> Stream:
     """Start a job with the rows of ``source``."""
     if not isinstance(source, Source):
         raise ConfigError(
-            f"{type(source).__name__} cannot be replayed after a failure: pass flow.files(…), "
-            "flow.folder(…), or flow.batches(function) with a function that can start at any batch"
+            f"source: {type(source).__name__} cannot be replayed after a failure: pass "
+            "flow.files(…), flow.folder(…), or flow.batches(function) that can start at any batch"
         )
     return Stream(Step(steps.Read(source, _checked_name(name))))
 
@@ -441,12 +451,9 @@ def _checked_name(name: object) -> str | None:
     raise ConfigError(f"the name of a step must be a non-empty string, got {name!r}")
 
 
-def _check_sink(sink: object) -> None:
-    if not isinstance(sink, Sink):
-        raise ConfigError(
-            f"{type(sink).__name__} is not a sink: pass flow.parquet(…), or an object with kind, "
-            "planned, begin, commit and abandon, as help(flow.Sink) describes them"
-        )
+def _check_late(sink: object) -> None:
+    if sink is not None:
+        check_sink(sink, "late")
 
 
 def _check_late_pair(late: object, *, timed: bool) -> None:
@@ -455,22 +462,21 @@ def _check_late_pair(late: object, *, timed: bool) -> None:
             "a join takes late=(left_sink, right_sink): two different sinks, or None for either"
         )
     for sink in late:
-        if sink is not None:
-            _check_sink(sink)
-            if not timed:
-                raise ConfigError("a join without `within` has no late rows: remove late=")
+        _check_late(sink)
+        if sink is not None and not timed:
+            raise ConfigError("a join without `within` has no late rows: remove late=")
 
 
 def _keep_order(batch: pa.RecordBatch) -> pa.RecordBatch:
     return batch.append_column(_ORDER, batch.column(column_index(batch.schema, WINDOW)))
 
 
-def _warn_of_updates(method: str) -> None:
+def _warn_of_updates(method: str, stacklevel: int) -> None:
     warnings.warn(
         f"{method}() follows a running aggregate or top, which emits a row for every update of a "
         "key, so keys are counted more than once: add window(), session() or at_end() to the "
         "first one",
-        stacklevel=3,
+        stacklevel=stacklevel,
     )
 
 

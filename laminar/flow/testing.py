@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData, single_batch
 from laminar.config import JobConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import DEAD_LETTER, Batches, Source
@@ -30,6 +31,7 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _T = TypeVar("_T")
 
 
+@checks_arguments(job="a stream without a sink is no job, so end it with .write(sink)")
 class JobTester:
     """Runs the real operators of ``job`` on rows that the test sends, deterministically.
 

@@ -31,6 +31,7 @@ from laminar.ibis.functions import functions_of
 from laminar.ibis.operations.intervals import is_day_count_column
 from laminar.io.nested import is_uuid, leaves, map_fields
 from laminar.query.corrections.algebra.expressions import quoted
+from laminar.support.home_paths import expand_home
 
 
 class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore[misc]
@@ -190,7 +191,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         """The workers write the files of one commit. ``mode`` is as for ``write_deltalake``."""
         from deltalake import DeltaTable
 
-        mode, path = kwargs.pop("mode", "error"), os.fspath(path).rstrip("/")
+        mode, path = kwargs.pop("mode", "error"), expand_home(path).rstrip("/")
         if mode not in ("error", "append", "overwrite", "ignore"):
             raise ConfigError(f"mode must be error, append, overwrite or ignore, got {mode!r}")
         if mode in ("error", "ignore") and DeltaTable.is_deltatable(path):

@@ -11,11 +11,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, get_args
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.io.read.plan import SourceFormat
 from laminar.storage.collapsed_uri import check_not_collapsed
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CsvOptions:
     """The dialect of CSV input. Invalid values raise :class:`~laminar.errors.ConfigError`."""

@@ -16,11 +16,14 @@ from laminar.config import (
     MetadataConfig,
     ShuffleConfig,
 )
+from laminar.config.arguments import checks_arguments
+from laminar.config.checks import expand_paths
 from laminar.errors import ConfigError
 from laminar.model import node_id
 from laminar.net.address import is_unspecified, listen_addrs, parse_addr
 
 
+@checks_arguments()
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
     """A node's identity, addresses and discovery settings.
@@ -105,6 +108,7 @@ class NodeConfig:
 
     def __post_init__(self) -> None:
         node_id(self.node)
+        expand_paths(self, "keys_file", "state_file", "replica_folder")
         if not self.dead_kept_s > 0:
             raise ConfigError(f"dead_kept_s must be positive, got {self.dead_kept_s!r}")
         seeds: object = self.seeds

@@ -15,6 +15,7 @@ import laminar
 from laminar.bus.bus import Bus
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
+from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
     from laminar.metadata.voters import Voters
 
 
+@checks_arguments()
 class Node(DataPlane):
     """A cluster member: discovery, data plane and control plane.
 

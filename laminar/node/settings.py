@@ -28,8 +28,10 @@ from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 import msgspec
 
+from laminar.config.arguments import suggestion
 from laminar.errors import ConfigError
 from laminar.node.config import NodeConfig
+from laminar.support.home_paths import expand_home
 
 PREFIX: Final = "LAMINAR_"
 
@@ -72,7 +74,7 @@ def read_config(
     Raises :class:`~laminar.errors.ConfigError` for a setting that is unknown, has the wrong type or
     is out of range.
     """
-    table = _read_file(Path(path)) if path is not None else {}
+    table = _read_file(Path(expand_home(path))) if path is not None else {}
     for setting, value in _read_environment(environ or {}):
         _put(table, setting.path, value)
     for name, value in (overrides or {}).items():
@@ -101,7 +103,7 @@ def _read_file(path: Path) -> dict[str, Any]:
         for part in name[:-1]:
             section = section.get(part) if isinstance(section, dict) else None
         if isinstance(section, dict) and isinstance(section.get(name[-1]), str):
-            section[name[-1]] = str(path.parent / section[name[-1]])
+            section[name[-1]] = str(path.parent / expand_home(section[name[-1]], path.parent))
     return table
 
 
@@ -110,9 +112,7 @@ def _check_known(table: Mapping[str, Any], kind: type, at: tuple[str, ...], path
     for name, value in table.items():
         here = ".".join((*at, name))
         if name not in hints:
-            near = get_close_matches(name, hints, 1)
-            guess = f"; did you mean {near[0]!r}?" if near else ""
-            raise ConfigError(f"{path}: unknown setting {here!r}{guess}")
+            raise ConfigError(f"{path}: unknown setting {here!r}{suggestion(name, hints)}")
         section = _section(hints[name])
         if section is not None and isinstance(value, dict):
             _check_known(value, section, (*at, name), path)

@@ -80,7 +80,7 @@ def refuse_explain(query: str) -> None:
     """Raise :class:`~laminar.errors.QueryError` for ``EXPLAIN``, whose plan has no stages."""
     words = (token[0] for token in _TOKEN.finditer(query) if not token[0].startswith(("--", "/*")))
     if next(words, "").lower() == "explain":
-        raise QueryError("invalid query: use --explain, or explain=True, instead of EXPLAIN")
+        raise QueryError("invalid query: EXPLAIN can only start the last statement of a query")
 
 
 def _candidate_tokens(query: str, reason: str) -> list[re.Match[str]]:

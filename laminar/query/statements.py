@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from laminar.errors import ConfigError, QueryError
 from laminar.query.corrections.algebra.expressions import quoted, string
@@ -23,8 +23,8 @@ _QUERY_KINDS: Final = ("Query", "Explain", "ExplainTable", "")
 _SPACE: Final = r"(?>\s|--[^\n]*|/\*.*?\*/)"
 """Matches white space or a comment."""
 _DESCRIBE: Final = re.compile(rf"(?is){_SPACE}*+desc(?:ribe)?\b")
-_EXPLAIN_ANALYZE: Final = re.compile(
-    rf"(?is){_SPACE}*+explain{_SPACE}++analy[sz]e\b({_SPACE}++verbose\b)?"
+_EXPLAIN: Final = re.compile(
+    rf"(?is){_SPACE}*+explain\b(?P<analyze>{_SPACE}++analy[sz]e\b)?({_SPACE}++verbose\b)?"
 )
 
 _DEFAULT_REMEDY: Final = (
@@ -114,18 +114,19 @@ def described_query(text: str) -> str | None:
     return syntax.blank(heading[0]) + text[heading.end() :]
 
 
-def strip_explain_analyze(text: str, *, has_out: bool) -> str | None:
-    """Remove ``EXPLAIN ANALYZE`` from the last statement of ``text``; None if it is not there."""
-    if not re.search(r"(?i)analy[sz]e", text):
-        return None
-    last = syntax.split(text)[-1]  # padded, so its offsets are those of ``text``
-    heading = _EXPLAIN_ANALYZE.match(last)
+def strip_explain(text: str, *, has_out: bool) -> tuple[str, Literal["explain", "analyze"] | None]:
+    """Remove ``EXPLAIN`` or ``EXPLAIN ANALYZE`` from the last statement, and say which it was."""
+    if not re.search(r"(?i)explain", text):
+        return text, None
+    statements = syntax.split(text)  # padded, so their offsets are those of ``text``
+    heading = _EXPLAIN.match(statements[-1]) if statements else None
     if heading is None:
-        return None
+        return text, None
     if has_out:
-        raise ConfigError("EXPLAIN ANALYZE discards the result: omit out, or use report instead")
-    start = len(last) - len(last.lstrip())
-    return text[:start] + syntax.blank(heading[0][start:]) + text[heading.end() :]
+        raise ConfigError("EXPLAIN discards the result: omit --out, or use --report instead")
+    start = len(heading[0]) - len(heading[0].lstrip())
+    stripped = text[:start] + syntax.blank(heading[0][start:]) + text[heading.end() :]
+    return stripped, "analyze" if heading["analyze"] else "explain"
 
 
 def select_all(name: str) -> str:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -13,33 +12,38 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.distributed_input import engine_of, staged_blocks
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
-from laminar.batch.request.inputs import STREAM, ArrowStream, Data, input_names, staged_stream
+from laminar.batch.request.inputs import (
+    STREAM,
+    ArrowStream,
+    Data,
+    input_names,
+    staged_stream,
+    with_own_options,
+)
 from laminar.batch.request.keywords import (
     InputKeywords,
     ReportKeywords,
+    TargetKeywords,
     WriteKeywords,
-    append_option_docs,
+    accepts_options,
 )
 from laminar.batch.request.options import (
     Columns,
     Name,
+    ReadOptions,
     ReportOptions,
     WriteOptions,
-    accepts_options,
-    check_all_taken,
     column_names,
-    pop_options,
+    option_group,
 )
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
-from laminar.batch.summary import OnProgress, Summary, log_notes
+from laminar.batch.summary import Summary, log_notes
 from laminar.errors import ConfigError
 from laminar.hosting.local import LocalHost
 from laminar.io.input_options import CsvOptions, InputOptions
-from laminar.io.read.plan import SourceFormat
 from laminar.partition.hash_names import HashName
 from laminar.repartition.coordinator.job import run_job
-from laminar.support.interrupts import passes_interrupts
 from laminar.support.numpy_scalars import python_value
 from laminar.support.threads import run_in_thread
 
@@ -47,33 +51,29 @@ if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview
 
 
-class ShuffleKeywords(InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords, total=False):
+class ShuffleKeywords(
+    TargetKeywords, InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords, total=False
+):
     """Shuffle options.
 
     - ``by``: the key column, or a list of them. The default is ``partition_by``.
     - ``seed``: in place of ``by``, put the rows in a random order, in partitions whose row counts
       differ by at most one. The same files and seed give the same partitions.
-    - ``out``: the folder or URI to write to.
     - ``partitions``: the number of partitions.
     - ``hash``: with ``"spark"`` or ``"iceberg"``, the partitions are that engine's buckets.
     - ``split_hot_keys``: spread a skewed partition over all workers, and write it as several files.
     - ``resume``: continue an interrupted run into ``out``. Pass True, or a name for the run.
     - ``save_every_s``: the minimum interval between the checkpoints for ``resume``.
     - ``dry_run``: return a :class:`~laminar.repartition.planner.preview.Preview`; write no output.
-    - ``on_progress``: a callback that periodically receives a
-      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     by: Columns
     seed: int | None
-    out: Name | None
-    table: str | None
     partitions: int
     hash: HashName
     split_hot_keys: bool
     resume: bool | str
     save_every_s: float
-    on_progress: OnProgress | None
 
 
 @overload
@@ -82,9 +82,9 @@ def run_shuffle(data: Data, *, dry_run: Literal[True], **options: Any) -> Previe
 def run_shuffle(
     data: Data, *, dry_run: Literal[False] = ..., **options: Unpack[ShuffleKeywords]
 ) -> Summary: ...
-@append_option_docs(ShuffleKeywords, InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords)
-@accepts_options(WriteOptions, WorkerOptions, ReportOptions)
-@passes_interrupts
+@accepts_options(
+    ShuffleKeywords, TargetKeywords, InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords
+)
 def run_shuffle(
     data: Data,
     *,
@@ -93,19 +93,9 @@ def run_shuffle(
     out: Name | None = None,
     partitions: int = 16,
     hash: HashName = "laminar",  # noqa: A002 - named after --hash
-    select: Sequence[str] | None = None,
-    where: str | None = None,
-    union_by_name: bool = False,
-    input_format: SourceFormat | None = None,
-    csv: CsvOptions = CsvOptions(),  # noqa: B008 - a value that never changes
-    folder_types: Mapping[str, str] | None = None,
-    json_types: Mapping[str, str] | None = None,
-    bad_rows: Name | None = None,
     split_hot_keys: bool = False,
     resume: bool | str = False,
     save_every_s: float = 120.0,
-    staging: Name | None = None,
-    on_progress: OnProgress | None = None,
     dry_run: bool = False,
     **options: Any,
 ) -> Summary | Preview:
@@ -127,9 +117,11 @@ def run_shuffle(
     The summary's notes are also logged as warnings. Raises a :class:`~laminar.errors.LaminarError`
     with a one-line message on failure. Nothing is published after a failure or Ctrl-C.
     """
-    writing, placing = pop_options(WriteOptions, options), pop_options(WorkerOptions, options)
-    monitor = Monitor("shuffle", pop_options(ReportOptions, options), on_progress)
-    check_all_taken("run_shuffle", options)
+    for flag in options.keys() & {"append", "overwrite", "replace_rows", "union_by_name"}:
+        options[flag] = bool(options[flag])  # the workers decode no other truth value
+    writing, placing = option_group(WriteOptions, options), option_group(WorkerOptions, options)
+    reading = option_group(ReadOptions, options)
+    monitor = Monitor("shuffle", option_group(ReportOptions, options), options.get("on_progress"))
     if placing.resources:
         raise ConfigError("resources are for jobs that call a function: a shuffle needs none")
     placing.refuse_shuffle_store()
@@ -139,14 +131,16 @@ def run_shuffle(
     if not dry_run:
         serve_if_agent(placing)
     with monitor, ExitStack() as stack:
-        source = NamedInput("", input_names(data), (), InputOptions(where=where))
+        source = with_own_options(NamedInput("", input_names(data), (), InputOptions()), reading)
         out = out_or_default(out, writing.output_options(), [source], resume=resume)
         sources = source.sources
         if engine_of(data):
             if resume:
                 raise ConfigError("resume requires input files: write the Ray or Dask data first")
             data = sources = stack.enter_context(
-                staged_blocks(data, STREAM, out=out, staging=staging, on=on, scheduler=scheduler)
+                staged_blocks(
+                    data, STREAM, out=out, staging=reading.staging, on=on, scheduler=scheduler
+                )
             )
         open_files = partitions if seed is None else 1
         sizing = placing.sizing(open_files)
@@ -158,17 +152,8 @@ def run_shuffle(
             by=column_names(by),
             seed=seed,
             out=out,
-            reading=InputOptions(
-                select=None if select is None else column_names(select),
-                where=where,
-                union_by_name=union_by_name,
-                format=input_format,
-                csv=_with_text(csv),
-                folder_types=dict(folder_types or {}),
-                json_types=dict(json_types or {}),
-                bad_rows=None if bad_rows is None else os.fspath(bad_rows),
-            ),
-            **writing.spec_fields(split_hot_keys=split_hot_keys),
+            reading=replace(source.reading, csv=_with_text(source.reading.csv)),
+            **writing.spec_fields(split_hot_keys=bool(split_hot_keys)),
             partitions=python_value(partitions),
             hash=hash,
             sizing=sizing,
@@ -179,7 +164,7 @@ def run_shuffle(
         )
         if isinstance(data, ArrowStream):
             columns = spec.writing.sources((*spec.by, *(spec.reading.select or ())))
-            folder = stack.enter_context(staged_stream(data, columns, where))
+            folder = stack.enter_context(staged_stream(data, columns, spec.reading.where))
             spec = replace(spec, inputs=(str(folder),))
         if dry_run:
             return _preview(spec)

@@ -25,6 +25,7 @@ from typing import Final
 import anyio
 
 from laminar.config import ShardsConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, WorkerError
 from laminar.net.address import SHARD_MAX
 from laminar.net.dispatcher import Dispatcher
@@ -42,6 +43,7 @@ RESTART_BACKOFF_S: Final = 0.5
 """Initial backoff before the shards restart."""
 
 
+@checks_arguments()
 def run_shards(
     config: NodeConfig,
     shards: int,
@@ -88,7 +90,7 @@ class Supervisor:
         Raises :class:`~laminar.errors.ConfigError` for an invalid ``count`` or a function that
         cannot be pickled.
         """
-        if not 1 <= count <= SHARD_MAX + 1:
+        if not (hasattr(count, "__index__") and 1 <= count <= SHARD_MAX + 1):
             raise ConfigError(f"a node must have 1 to {SHARD_MAX + 1} shards, got {count}")
         try:
             pickle.dumps((function, initializer))

@@ -151,5 +151,5 @@ def test_a_command_fails_if_no_spill_folder_is_usable(command, numbers, tmp_path
 
 @pytest.mark.parametrize("spill_dir", [[], "", 3, [None]])
 def test_a_spill_dir_that_is_no_local_folder_is_refused(spill_dir):
-    with pytest.raises(laminar.ConfigError, match="--spill-dir"):
+    with pytest.raises(laminar.ConfigError, match="spill_dir"):
         laminar.sql("select 1", {}, spill_dir=spill_dir)

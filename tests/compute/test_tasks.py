@@ -314,7 +314,7 @@ def test_the_default_partition_count_follows_size_and_memory(size, limit, count)
         ({"broadcast": {"c": "c/"}}, r"one argument per input \(a, b, c\)"),
         ({"function": lambda a, b, lock=threading.Lock(): None}, "cannot send the function"),  # noqa: B008
         ({"bad_rows": "bad.jsonl"}, "its own path"),
-        ({"inputs": "a/"}, "inputs must map"),
+        ({"inputs": "a/"}, "inputs must .*orders"),
         ({"partition_by": "k"}, "require out"),
     ],
 )

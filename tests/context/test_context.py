@@ -337,7 +337,7 @@ def test_a_call_can_turn_off_the_union_by_name_of_its_context(tmp_path):
     pq.write_table(pa.table({"a": [2], "b": [3]}), tmp_path / "1.parquet")
     with laminar.Context({"t": tmp_path}, workers=1, union_by_name=True) as context:
         assert value(context, "select sum(b) from t") == 3
-        with pytest.raises(InputError, match="union-by-name"):
+        with pytest.raises(InputError, match="union_by_name"):
             context.sql("select sum(b) from t", union_by_name=False)
-        with pytest.raises(InputError, match="union-by-name"):
+        with pytest.raises(InputError, match="union_by_name"):
             context.map_batches(lambda batch: batch, "t", union_by_name=False)

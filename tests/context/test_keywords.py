@@ -28,7 +28,7 @@ laminar.sql("", explain=True).splitlines()
 context.map_partitions(print, ["t"], by="x", into="u", overwrite=True).rows
 laminar.Context(wrokers=2)
 context.sql("", workers=2)
-laminar.sql("", memory_limit_bytes="1GB")
+laminar.sql("", memory_limit_bytes=[1])
 laminar.map_partitions(print, {})
 context.register("t", "a", where=1)
 laminar.sql("", table="delta:t").rows

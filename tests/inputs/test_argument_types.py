@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 import laminar
 from laminar import CsvOptions
-from laminar.batch.request.options import CallOptions, pop_options
+from laminar.batch.request.options import CallOptions, option_group
 from laminar.errors import ConfigError
 from laminar.flow.stream import micros
 from laminar.query.parameter_values import to_scalar
@@ -30,7 +30,7 @@ FACTORS = st.integers(1, 25)
 def test_a_duration_keeps_its_unit(count, factor, unit):
     duration, nanoseconds = np.timedelta64(count, f"{factor}{unit}"), count * factor * UNIT_NS[unit]
     assert micros(duration, "length") == nanoseconds // 1000
-    options = pop_options(CallOptions, {"task_timeout_s": duration})
+    options = option_group(CallOptions, {"task_timeout_s": duration})
     assert options.task_timeout_s == float(Fraction(nanoseconds, 10**9))
 
 
@@ -39,7 +39,7 @@ def test_a_duration_without_a_length_is_refused(duration):
     with pytest.raises(ConfigError, match="seconds"):
         micros(duration, "length")
     with pytest.raises(ConfigError, match="seconds"):
-        pop_options(CallOptions, {"task_timeout_s": duration})
+        option_group(CallOptions, {"task_timeout_s": duration})
 
 
 @given(COUNTS, FACTORS, st.sampled_from(["ns", "us", "ms", "s"]))
@@ -145,6 +145,12 @@ def test_a_time_of_pandas_combines_with_years_beyond_nanoseconds():
 def test_a_shuffle_keeps_the_trailing_nul_of_a_marker(letters):
     csv = CsvOptions(nulls=(np.str_("NA\0"),))
     assert shuffled(letters, csv=csv)["v"] == ["NA", "N", "A"]
+
+
+@pytest.mark.slow
+def test_a_flag_of_a_shuffle_may_be_any_truth_value(letters):
+    found = shuffled(letters, append=None, overwrite="yes", union_by_name=[], split_hot_keys=None)
+    assert found["k"] == [1, 2, 3]
 
 
 @pytest.mark.slow

@@ -154,7 +154,7 @@ def test_a_null_key_beyond_memory_streams_through_a_join(hot, inputs):
 def test_a_hot_key_on_both_sides_names_the_operator_and_publishes_nothing(hot, tmp_path):
     text = "select a.text x, b.text y from hot a full join hot b on a.id % 1 = b.id % 1"
     with pytest.raises(
-        QueryError, match=r"stage \d .*out of memory in a hash join.*--memory-limit"
+        QueryError, match=r"stage \d .*out of memory in a hash join.*`memory_limit_bytes`"
     ):
         laminar.sql(text, hot, out=tmp_path / "out", **SMALL)
     assert list(tmp_path.iterdir()) == []
@@ -234,7 +234,7 @@ def test_an_error_in_a_function_fails_the_query(inputs):
         ("select v from t group by k", r"line 1, column 8: .*GROUP BY"),
         ("select k from t where k = 'x'", r"line 1, column 27: .*Cannot cast"),
         ("select k from t where k", r"line 1, column 17: .*non-boolean"),
-        ("explain select k from t", r"use --explain"),
+        ("explain explain select k from t", "EXPLAIN can only start"),
         ('select K, "K" from t', r"column 11: No field named \"K\"(?!.*configuration)"),
         ("from t", r"selects no column"),
         ("copy t to 'elsewhere.csv'", r"COPY is not supported here: write a result with out"),

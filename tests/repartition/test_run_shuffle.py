@@ -101,7 +101,7 @@ def test_a_dry_run_writes_nothing(orders, tmp_path):
 
 
 def test_invalid_cluster_options_are_refused(orders, tmp_path):
-    with pytest.raises(ConfigError, match="--scheduler requires --on ray or --on dask"):
+    with pytest.raises(ConfigError, match='`scheduler` requires on="ray" or on="dask"'):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", scheduler="tcp://a:8786")
     with pytest.raises(ConfigError, match="but this is a stream"):
         laminar.run_shuffle(orders, by="id", out=tmp_path / "out", on="dask")
@@ -197,7 +197,7 @@ def test_invalid_calls_are_refused_before_anything_is_written(orders, tmp_path, 
         laminar.run_shuffle(orders, by="id", where="nope > 1", **given)
     with pytest.raises(ConfigError, match=r"got a LazyFrame: collect it first"):
         laminar.run_shuffle(pl.from_arrow(orders).lazy(), by="id", **given)
-    with pytest.raises(ConfigError, match="--partitions must be between"):
+    with pytest.raises(ConfigError, match="`partitions` must be between"):
         laminar.run_shuffle(orders, by="id", partitions=0, **given)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
     with pytest.raises(OutputError, match=r"cannot buffer the stream in .*missing: No such file"):

@@ -48,10 +48,12 @@ from laminar.arrow.fixed_schema import FixedSchema
 from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.pruning import DistinctDictionaries
 from laminar.arrow.readers import reader_of
+from laminar.config.sizes import size_bytes
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
 from laminar.storage.store_paths import warn_if_uri
 from laminar.support.forks import is_free, refuse_after_fork
+from laminar.support.home_paths import expand_home
 
 Folder: TypeAlias = str | os.PathLike[str]
 SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
@@ -81,7 +83,9 @@ def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
         spill_dir = tempfile.gettempdir()
     folders = [spill_dir] if isinstance(spill_dir, str | os.PathLike) else spill_dir
     try:
-        local_folders = tuple(Path(folder) for folder in folders if not warn_if_uri(folder))
+        local_folders = tuple(
+            Path(expand_home(folder)) for folder in folders if not warn_if_uri(folder)
+        )
     except TypeError:
         raise ConfigError(
             f"spill_dir must be a folder or a list of folders, got {spill_dir!r}"
@@ -108,7 +112,8 @@ class BufferPool:
 
     _has_disk = True
 
-    def __init__(self, memory_limit_bytes: int, spill_dir: SpillFolders = None) -> None:
+    def __init__(self, memory_limit_bytes: int | str, spill_dir: SpillFolders = None) -> None:
+        memory_limit_bytes = size_bytes(memory_limit_bytes, "memory_limit_bytes")
         if memory_limit_bytes < 0:
             raise ConfigError(f"the memory limit must not be negative, got {memory_limit_bytes}")
         self.memory_limit_bytes = memory_limit_bytes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import unquote, urlsplit
@@ -16,6 +15,7 @@ from laminar.io.commit.tables import load_table
 from laminar.io.location import below, display_name, is_uri, location
 from laminar.io.naming import TABLE_FOLDER
 from laminar.io.output_options import OutputOptions
+from laminar.support.home_paths import expand_home
 
 
 def out_or_default(
@@ -37,7 +37,7 @@ def out_or_default(
     Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.OutputError`.
     """
     if out is not None:
-        return os.fspath(out)
+        return expand_home(out)
     if writing.table is None:
         raise ConfigError("--out is required without --table")
     kind, _, place = writing.table.partition(":")

@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from laminar.errors import InputError, LaminarError
+from laminar.support.home_paths import expand_home
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,14 +49,14 @@ class DaskFrame(Protocol):
 
 def engine_of(data: object) -> str | None:
     """Return ``"ray"`` for a Ray Dataset, ``"dask"`` for a Dask DataFrame, and otherwise None."""
-    if _is_instance(data, "ray.data", "Dataset"):
+    if is_instance(data, "ray.data", "Dataset"):
         return "ray"
-    if _is_instance(data, "dask.dataframe", "DataFrame"):
+    if is_instance(data, "dask.dataframe", "DataFrame"):
         return "dask"
     return None
 
 
-def _is_instance(data: object, module_name: str, class_name: str) -> bool:
+def is_instance(data: object, module_name: str, class_name: str) -> bool:
     """``isinstance`` without an import: a class that is not loaded has no instances."""
     loaded_class = getattr(sys.modules.get(module_name), class_name, None)
     return loaded_class is not None and isinstance(data, loaded_class)
@@ -78,7 +79,7 @@ def staged_blocks(
     """
     from laminar.io.write.block_files import block_folder, parent_of, write_block
 
-    parent = os.fspath(staging) if staging else parent_of(os.fspath(out))
+    parent = expand_home(staging) if staging else parent_of(os.fspath(out))
     with block_folder(parent) as folder:
         write = partial(write_block, folder=folder)
         try:

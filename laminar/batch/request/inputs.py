@@ -7,17 +7,25 @@ Workers read only files. Any other data, such as a table in memory or a Ray Data
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
-from laminar.batch.request.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
-from laminar.batch.request.options import Name, column_names
+from laminar.batch.request.distributed_input import (
+    DaskFrame,
+    RayDataset,
+    engine_of,
+    is_instance,
+    staged_blocks,
+)
+from laminar.batch.request.options import Name, ReadOptions, column_names
 from laminar.batch.request.spec import NamedInput
-from laminar.errors import ConfigError
+from laminar.errors import ArgumentError, ConfigError
 from laminar.io.input_options import InputOptions
+from laminar.support.home_paths import expand_home
 
 STREAM: Final = "the data"
 """The name of an in-memory stream in messages."""
@@ -35,19 +43,38 @@ Data: TypeAlias = Name | Iterable[Name] | ArrowStream | RayDataset | DaskFrame
 """Everything that a caller can pass as one input."""
 
 
-def input_names(data: Data) -> tuple[str, ...]:
+def input_names(data: Data, argument: str = "data") -> tuple[str, ...]:
     """The paths and URIs of ``data``, or the placeholder ``STREAM`` if it must be staged."""
     if isinstance(data, ArrowStream) or engine_of(data):
         return (STREAM,)
     if hasattr(data, "__dask_graph__"):  # iterating would compute it, and yield values as paths
         raise ConfigError(f"a Dask {type(data).__name__} is not an input: pass a DataFrame")
-    names = [data] if isinstance(data, str | os.PathLike) else data
-    if not isinstance(names, Iterable):
-        raise ConfigError(
-            "the data must be file paths, or a frame, table or reader, got a "
-            f"{type(data).__name__}: collect it first"
+    if is_instance(data, "datasets", "Dataset"):  # its attribute `data` ignores shuffle and filter
+        raise ArgumentError(
+            f'{argument} is a datasets.Dataset: pass dataset.with_format("arrow")[:], or the file '
+            "that dataset.to_parquet(path) writes"
         )
-    return tuple(os.fspath(name) for name in names)
+    names = [data] if isinstance(data, str | os.PathLike) else data
+    usage = (
+        f"{argument} must be file paths, or a frame, table or reader, got a {type(data).__name__}"
+    )
+    if not isinstance(names, Iterable):
+        raise ArgumentError(f"{usage}: collect it first")
+    paths = []
+    for name in names:
+        is_path = isinstance(name, str | bytes | os.PathLike)
+        if not is_path or (isinstance(data, Mapping) and _is_column_name(name)):
+            raise ArgumentError(
+                f"{usage}: convert a dict of columns with pyarrow.table(columns), or a list of "
+                "rows with pyarrow.Table.from_pylist(rows)"
+            )
+        paths.append(expand_home(name))
+    return tuple(paths)
+
+
+def _is_column_name(key: object) -> bool:
+    """Whether the key of a mapping names no input. A mapping by path is a collection of paths."""
+    return isinstance(key, str) and not (re.search(r"[/:*?\[]", key) or os.path.exists(key))
 
 
 def checked_data(inputs: object) -> dict[str, Data]:
@@ -88,6 +115,12 @@ def with_options(
     return tuple(updated_inputs)
 
 
+def with_own_options(named_input: NamedInput, options: ReadOptions) -> NamedInput:
+    """Apply the options of a call with a single input, none of which is by input name."""
+    by_name = {option: {named_input.name: value} for option, value in options.given.items()}
+    return with_options([named_input], by_name)[0]
+
+
 def _options_for(input_name: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """The values of ``options`` that apply to one input, in the types of ``InputOptions``."""
     values = {}
@@ -98,8 +131,10 @@ def _options_for(input_name: str, options: Mapping[str, Any]) -> dict[str, Any]:
             values[option] = value[input_name]
     if values.get("select") is not None:
         values["select"] = column_names(values["select"])
+    for option in values.keys() & {"folder_types", "json_types"}:
+        values[option] = dict(values[option] or {})
     if values.get("bad_rows") is not None:
-        values["bad_rows"] = os.fspath(values["bad_rows"])
+        values["bad_rows"] = expand_home(values["bad_rows"])
     return values
 
 
@@ -173,7 +208,7 @@ def _stage_stream(
 
     from laminar.io.write.block_files import moved_files
 
-    return cleanup.enter_context(moved_files(folder, placement["staging"]))
+    return cleanup.enter_context(moved_files(folder, expand_home(placement["staging"])))
 
 
 def staged_stream(

@@ -1,20 +1,42 @@
 """The keyword arguments that batch jobs share, for editors and ``help``.
 
 Each group is a ``TypedDict`` for ``**options``. Its docstring is user documentation, which
-:func:`append_option_docs` adds to every function that takes the group. The options' defaults
+:func:`accepts_options` adds to every function that takes the group. The options' defaults
 and checks are in :mod:`laminar.batch.request.options`.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping
-from typing import TypedDict
+import textwrap
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import fields
+from inspect import Parameter
+from typing import Any, Final, TypedDict
 
-from laminar.batch.request.options import Columns, F, Name, PerInput
+from laminar.batch.request.options import (
+    CallOptions,
+    Columns,
+    Name,
+    PerInput,
+    ReadOptions,
+    ReportOptions,
+    WriteOptions,
+)
+from laminar.batch.request.worker_options import WorkerOptions
+from laminar.batch.summary import OnProgress
+from laminar.config.arguments import F, checks_arguments
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat
+from laminar.support.interrupts import passes_interrupts
+
+_DEFAULTS: Final = {"udfs": (), "broadcast": (), "resume": False} | {
+    option.name: option.default
+    for group in (ReadOptions, WriteOptions, CallOptions, ReportOptions, WorkerOptions)
+    for option in fields(group)
+}
+"""What a signature shows. The default of any other option is None."""
 
 
 class ReadKeywords(TypedDict, total=False):
@@ -38,7 +60,8 @@ class InputKeywords(TypedDict, total=False):
     """Input options.
 
     - ``select``: the columns to read.
-    - ``where``: a SQL condition that filters the rows, such as ``"year = 2026"``.
+    - ``where``: a SQL condition that filters the rows, such as ``"year = 2026"``. It is in
+      DuckDB's dialect, where ``7 / 2`` is 3.5 and ``7 // 2`` is 3. In a query, ``7 / 2`` is 3.
     - ``union_by_name``: accept files that lack some columns, and fill those columns with nulls.
     - ``input_format``: the format of files without a known extension.
     - ``csv``: the dialect and types of CSV files, as ``laminar.CsvOptions``.
@@ -59,19 +82,31 @@ class InputKeywords(TypedDict, total=False):
     staging: Name | None
 
 
+class TargetKeywords(TypedDict, total=False):
+    """Target options.
+
+    - ``out``: a folder or URI to write the result to.
+    - ``table``: commit the files to ``"delta:PATH"`` or ``"iceberg:CATALOG.NAMESPACE.NAME"``.
+      ``out`` is then optional.
+    """
+
+    # No other group inherits these, because overloads choose their return type by them.
+    out: Name | None
+    table: str | None
+
+
 class WriteKeywords(TypedDict, total=False):
     """Output options, for the files in ``out``.
 
     - ``output_format``: ``"parquet"`` or ``"arrow"``.
     - ``compression``: a codec of the output format, such as ``"zstd"``.
-    - ``sort_by``: the columns that order the rows within each file.
+    - ``sort_by``: the columns that order the rows within each file, such as ``["ts desc", "id"]``.
+      Nulls sort last unless you add ``nulls first``, whereas ``ORDER BY ts DESC`` puts them first.
     - ``partition_by``: the columns that become folders, such as ``day=2026-01-14/``.
     - ``row_group_rows``: the number of rows per Parquet row group.
-    - ``file_bytes``: the size at which a new file starts.
+    - ``file_bytes``: the size at which a new file starts, in bytes or as text such as ``"128MiB"``.
     - ``overwrite``: replace an existing output.
     - ``append``: add files to an existing output.
-    - ``table``: commit the files to ``"delta:PATH"`` or ``"iceberg:CATALOG.NAMESPACE.NAME"``.
-      ``out`` is then optional.
     - ``replace_rows``: replace all existing rows of ``table``, in the same commit.
     - ``replace_partitions``: replace the existing rows of each partition that gets new rows. A
       mapping such as ``{"day": "2026-03-01"}`` replaces just that partition, even with no rows.
@@ -82,7 +117,7 @@ class WriteKeywords(TypedDict, total=False):
     sort_by: Columns
     partition_by: Columns
     row_group_rows: int | None
-    file_bytes: int | None
+    file_bytes: int | str | None
     overwrite: bool
     append: bool
     replace_rows: bool
@@ -109,18 +144,58 @@ class ReportKeywords(TypedDict, total=False):
 
     - ``report``: the path of an ``.html`` report on the job, written even if the job fails.
     - ``dashboard``: pass True or ``"HOST:PORT"`` to serve the report live, and print its URL.
+    - ``on_progress``: a callback that periodically receives a
+      :class:`~laminar.repartition.summary.Snapshot` of the job.
     """
 
     report: Name | None
     dashboard: bool | str
+    on_progress: OnProgress | None
 
 
-def append_option_docs(*groups: type) -> Callable[[F], F]:
-    """Return a decorator that appends the docstrings of ``groups`` to a function's or class's."""
+class _WrappedSignature(inspect.Signature):
+    """A signature that prints on several lines, and without types.
 
-    def decorate(function: F) -> F:
-        sections = [inspect.cleandoc(source.__doc__ or "") for source in (function, *groups)]
-        function.__doc__ = "\n\n".join(sections)
-        return function
+    Otherwise ``help()`` would print forty parameters with their types on one line.
+    """
+
+    def __str__(self) -> str:
+        untyped = [option.replace(annotation=option.empty) for option in self.parameters.values()]
+        text = str(inspect.Signature(untyped))
+        text = text.replace(repr(CsvOptions()), "CsvOptions()")
+        return textwrap.fill(text, 88, subsequent_indent=" " * 8)
+
+
+def accepts_options(*groups: type, **remedies: str) -> Callable[[F], F]:
+    """Return a decorator for a blocking function that takes the ``groups`` as ``**options``.
+
+    The options appear in its signature and its help, and its arguments are checked; see
+    :func:`~laminar.config.arguments.checks_arguments` for ``remedies``. A class gets the help, and
+    its constructor the rest.
+    """
+
+    def decorate(documented: Any) -> Any:
+        sections = [inspect.cleandoc(source.__doc__ or "") for source in (documented, *groups)]
+        documented.__doc__ = "\n\n".join(sections)
+        is_class = isinstance(documented, type)
+        function = passes_interrupts(documented.__init__ if is_class else documented)
+        function.__signature__ = _with_options(function, groups, documented.__doc__)  # type: ignore[attr-defined]
+        if not is_class:
+            return checks_arguments(**remedies)(function)
+        documented.__init__ = checks_arguments(**remedies)(function)
+        return documented
 
     return decorate
+
+
+def _with_options(function: Any, groups: Iterable[type], help_text: str) -> inspect.Signature:
+    signature = inspect.signature(function)
+    *own, _ = signature.parameters.values()  # the last one is **options
+    hints = {name: hint for group in groups for name, hint in group.__annotations__.items()}
+    options = [
+        Parameter(name, Parameter.KEYWORD_ONLY, default=_DEFAULTS.get(name), annotation=hint)
+        for name, hint in hints.items()
+        if name not in signature.parameters
+    ]
+    options.sort(key=lambda option: help_text.find(f"- ``{option.name}``"))
+    return _WrappedSignature([*own, *options], return_annotation=signature.return_annotation)

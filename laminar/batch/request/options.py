@@ -1,11 +1,8 @@
 """The keyword arguments of the batch functions and of ``Context``.
 
-The arguments are the fields of a few dataclasses, the *option groups*. A function accepts
-``**options``, declares its groups for ``help()``, and builds them from what it receives::
-
-    @accepts_options(ReadOptions, WriteOptions)
-    def copy(source, **options):
-        reading, writing = split_options("copy", options, ReadOptions, WriteOptions)
+The arguments are the fields of a few dataclasses, the *option groups*. A function declares its
+``**options`` with :func:`~laminar.batch.request.keywords.accepts_options`, passes them on
+unchanged, and :func:`option_group` builds each group where it is needed.
 """
 
 from __future__ import annotations
@@ -13,24 +10,22 @@ from __future__ import annotations
 import inspect
 import os
 import re
-import textwrap
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import date, time
 from decimal import Decimal
 from numbers import Integral, Real
 from typing import Any, Final, TypeAlias, TypeVar
 
-from laminar.batch.request.worker_options import WorkerOptions
+from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
+from laminar.support.home_paths import expand_home
 from laminar.support.numpy_scalars import python_value
 
 T = TypeVar("T")
-U = TypeVar("U")
-F = TypeVar("F", bound=Callable[..., Any])
 
 Name: TypeAlias = str | os.PathLike[str]
 Columns: TypeAlias = str | Sequence[str]
@@ -76,7 +71,7 @@ class WriteOptions:
     sort_by: Columns = ()
     partition_by: Columns = ()
     row_group_rows: int | None = None
-    file_bytes: int | None = None
+    file_bytes: int | str | None = None
     append: bool = False
     table: str | None = None
     replace_rows: bool = False
@@ -91,10 +86,10 @@ class WriteOptions:
             sort_by=column_names(self.sort_by),
             partition_by=column_names(self.partition_by),
             row_group_rows=self.row_group_rows,
-            file_bytes=self.file_bytes,
+            file_bytes=size_bytes(self.file_bytes, "file_bytes"),
             split_hot_keys=split_hot_keys,
             append=self.append,
-            table=self.table,
+            table=self.table and expand_home(self.table),
             replace_rows=self.replace_rows,
             replace_partitions=bool(self.replace_partitions),
             named_partition=_named_partition(self.replace_partitions),
@@ -188,58 +183,7 @@ def column_names(columns: Columns) -> tuple[str, ...]:
     return tuple(columns)
 
 
-def pop_options(group: type[T], options: dict[str, Any]) -> T:
-    """Build an option ``group`` from its entries in ``options``, and remove those entries."""
+def option_group(group: type[T], options: Mapping[str, Any], **others: Any) -> T:
+    """Build the dataclass ``group`` from its entries in ``options``, and from ``others``."""
     names = inspect.signature(group).parameters.keys() & options.keys()
-    return group(**{name: python_value(options.pop(name)) for name in names})
-
-
-def split_options(
-    caller: str, options: Mapping[str, Any], first_group: type[T], second_group: type[U]
-) -> tuple[T, U]:
-    """Split ``options`` into two option groups. Raises ``TypeError`` for an option of neither."""
-    remaining = dict(options)
-    first = pop_options(first_group, remaining)
-    second = pop_options(second_group, remaining)
-    check_all_taken(caller, remaining)
-    return first, second
-
-
-def check_all_taken(caller: str, remaining: Iterable[str]) -> None:
-    """Raise ``TypeError``, as Python would, if the function ``caller`` has options left over."""
-    for name in remaining:
-        message = f"{caller}() got an unexpected keyword argument {name!r}"
-        if name in inspect.signature(WorkerOptions).parameters:
-            message += ": pass it to Context()"
-        if caller == "Context":
-            message += ": options of a query or an output belong to its call"
-        raise TypeError(message)
-
-
-class _WrappedSignature(inspect.Signature):
-    """A signature that prints on several lines, and without types.
-
-    Otherwise ``help()`` would print forty parameters with their types on one line.
-    """
-
-    def __str__(self) -> str:
-        untyped = [option.replace(annotation=option.empty) for option in self.parameters.values()]
-        text = str(inspect.Signature(untyped))
-        text = text.replace(repr(CsvOptions()), "CsvOptions()")
-        return textwrap.fill(text, 88, subsequent_indent=" " * 8)
-
-
-def accepts_options(*groups: type) -> Callable[[F], F]:
-    """A decorator that shows the fields of option ``groups`` in place of ``**options``."""
-
-    def with_signature(function: F) -> F:
-        signature = inspect.signature(function)
-        parameters = list(signature.parameters.values())
-        parameters.pop()  # the **options
-        for group in groups:
-            parameters.extend(inspect.signature(group).parameters.values())
-        expanded = _WrappedSignature(parameters, return_annotation=signature.return_annotation)
-        function.__signature__ = expanded  # type: ignore[attr-defined]
-        return function
-
-    return with_signature
+    return group(**{name: python_value(options[name]) for name in names}, **others)

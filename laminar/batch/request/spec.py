@@ -1,6 +1,7 @@
 """``JobSpec``: the validated, immutable description of a batch job.
 
-The command line and the Python functions both build one, so its errors name command-line flags.
+The command line and the Python functions both build one, and its errors name command-line flags;
+:mod:`laminar.config.flag_names` rewords them for Python.
 A shuffle has one input, which the fields ``inputs``, ``by`` and ``reading`` describe. A query or a
 function has a ``NamedInput`` for each table or argument, in the field ``compute``.
 """

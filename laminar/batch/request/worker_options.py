@@ -10,10 +10,11 @@ from __future__ import annotations
 import os
 import textwrap
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any, Final, TypedDict, TypeVar, cast, get_args
 
 from laminar.batch.request.sizing import Sizing
+from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.hosting.clusters.resources import checked_resources
 from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
@@ -47,7 +48,7 @@ class ProcessOptions:
     threads: int | None = _option(
         None, "cores of each worker (default: about 4, but 1 for a map)", "--threads N"
     )
-    memory_limit_bytes: int | None = _option(
+    memory_limit_bytes: int | str | None = _option(
         None,
         "memory limit for row data, per worker (default: 1GiB per thread, or 1GiB if only the "
         "number of workers is given)",
@@ -89,15 +90,15 @@ class ProcessOptions:
 
     def sizing(self, open_files: int = 1) -> Sizing:
         """The sizing of a query, or of a shuffle that writes ``open_files`` at the same time."""
-        return Sizing(self.workers, self.threads, self.memory_limit_bytes, open_files)
+        limit_bytes = size_bytes(self.memory_limit_bytes, "memory_limit_bytes")
+        return Sizing(self.workers, self.threads, limit_bytes, open_files)
 
     def function_sizing(self) -> Sizing:
         """The sizing of a job that calls a user's function.
 
         The function may hold the GIL, so the default is one single-threaded process per core.
         """
-        threads = 1 if self.threads is None else self.threads
-        return Sizing(self.workers, threads, self.memory_limit_bytes)
+        return replace(self.sizing(), threads=1 if self.threads is None else self.threads)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -196,8 +197,8 @@ class WorkerKeywords(TypedDict, total=False):
 
     workers: int | None
     threads: int | None
-    memory_limit_bytes: int | None
-    spill_dir: Folders | None
+    memory_limit_bytes: int | str | None
+    spill_dir: str | os.PathLike[str] | Folders | None
     shuffle_store: StorePath | None
     on: str | None
     scheduler: str | None

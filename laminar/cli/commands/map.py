@@ -27,6 +27,7 @@ from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
 from laminar.io.input_options import InputOptions
+from laminar.support.home_paths import expand_home
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -98,7 +99,8 @@ def input_arguments(
     arguments: argparse.Namespace,
 ) -> tuple[dict[str, tuple[str, ...]], InputOptions, dict[str, Any]]:
     """The files of each input, the options of all, and further options by input."""
-    sources = _by_name(arguments.named_input, "--input")
+    inputs = _by_name(arguments.named_input, "--input")
+    sources = {name: tuple(map(expand_home, paths)) for name, paths in inputs.items()}
     conditions = _by_name(arguments.named_where, "--where")
     reports = _by_name(arguments.named_bad_rows, "--bad-rows")
     csv_types = _types(arguments.named_csv_types, "--csv-types")

@@ -16,10 +16,12 @@ from laminar.batch.request.worker_options import HostingOptions
 from laminar.cli.options.workers import parsed_options
 from laminar.cli.streams import print_error
 from laminar.cli.text import one_line
+from laminar.config.flag_names import keeps_flags
 from laminar.errors import ConfigError, LaminarError, WorkerError
 from laminar.flow import Job
 from laminar.flow import run as run_job
 from laminar.node.settings import read_config
+from laminar.support.home_paths import expand_home
 
 EXIT_FAILURE: Final = 1
 EXIT_INTERRUPTED: Final = 130
@@ -32,7 +34,9 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` for a file that defines none.
     """
-    job = load(Path(arguments.file))
+    keeps_flags.set(False)  # the file passes arguments, not flags
+    job = load(Path(expand_home(arguments.file)))
+    keeps_flags.set(True)
     try:
         run_job(
             job,

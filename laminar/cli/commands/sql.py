@@ -41,7 +41,7 @@ from laminar.query.job import SqlJob
 from laminar.query.planning import explain, plan_query
 from laminar.query.program import QueryProgram
 from laminar.query.script import Session
-from laminar.query.statements import strip_explain_analyze
+from laminar.query.statements import strip_explain
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -58,9 +58,12 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         job = _job(
             arguments, sizing.on_cluster([1]) if arguments.on else sizing.on_this_machine(), kept
         )
-        if analyzed := strip_explain_analyze(job.text, has_out=job.writes_files):
-            job, monitor.is_watched = replace(job, text=analyzed), True
-        if arguments.explain:
+        text, heading = strip_explain(job.text, has_out=job.writes_files)
+        job, analyzed = replace(job, text=text), heading == "analyze"
+        monitor.is_watched |= analyzed
+        if heading == "explain" and arguments.json:
+            return _print(iter([json.dumps({"plan": explain(job, cache)})]))
+        if arguments.explain or heading == "explain":
             return _print(iter([explain(job, cache)]))
         if cluster := open_cluster(options, sizing, is_elastic=True):
             kept.callback(cluster.close)

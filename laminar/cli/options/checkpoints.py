@@ -8,6 +8,7 @@ from laminar.cli.options.common import (
     Adder,
     add_command,
 )
+from laminar.support.home_paths import expand_home
 
 EXAMPLES: Final = """\
 examples:
@@ -35,7 +36,9 @@ def register(add: Adder) -> None:
         ("verify", "read all checkpoints and report missing or corrupt files"),
     ):
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
-        action.add_argument("store", metavar="STORE", help="checkpoint store: a folder or a URI")
+        action.add_argument(
+            "store", type=expand_home, metavar="STORE", help="checkpoint store: a folder or a URI"
+        )
         if name == "show":
             action.add_argument(
                 "id", metavar="ID", nargs="?", type=int, help="checkpoint id (default: the latest)"

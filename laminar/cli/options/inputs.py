@@ -10,6 +10,7 @@ from laminar.cli.arguments import columns, utf8
 from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read.plan import SourceFormat
+from laminar.support.home_paths import expand_home
 
 _TYPE: Final = re.compile(r"(.+)=([^=]+)", re.DOTALL)
 
@@ -26,7 +27,8 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--where",
         metavar="SQL",
-        help="keep only rows that match this SQL condition, like \"amount > 0 and country = 'DE'\"",
+        help="keep only rows that match this SQL condition, like \"amount > 0 and country = 'DE'\""
+        "; 7 / 2 is 3.5 here, as in DuckDB, and 7 // 2 is 3",
     )
     add(
         "--union-by-name",
@@ -52,6 +54,7 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     )
     add(
         "--bad-rows",
+        type=expand_home,
         metavar="PATH",
         help="skip malformed CSV and JSON rows, and list them in this JSON lines file",
     )

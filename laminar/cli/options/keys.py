@@ -10,6 +10,7 @@ from laminar.cli.options.common import (
     add_query_options,
     add_token,
 )
+from laminar.support.home_paths import expand_home
 
 EXAMPLES: Final = """\
 examples:
@@ -39,7 +40,7 @@ def register(add: Adder) -> None:
         ("remove", "remove a key other than the primary key"),
     ):
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
-        action.add_argument("file", metavar="FILE", help="keyring file")
+        action.add_argument("file", type=expand_home, metavar="FILE", help="keyring file")
         if name in ("use", "remove"):
             action.add_argument("id", metavar="ID", help="key id, as listed by `laminar keys show`")
         if name == "show":

@@ -76,7 +76,11 @@ def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> Non
         ("by", "NAME=COL[,COL]", "the key of an input"),
         ("broadcast", "NAME", "broadcast a small input without a key to every partition"),
         ("select", "NAME=COL[,COL]", "read and shuffle only these columns of an input"),
-        ("where", "NAME=SQL", "filter an input before the shuffle"),
+        (
+            "where",
+            "NAME=SQL",
+            "filter an input before the shuffle; 7 / 2 is 3.5 here, but 3 in laminar sql",
+        ),
         ("csv-types", "NAME=COL=TYPE", "the type of a CSV column, like orders=zip=text"),
         ("folder-types", "NAME=COL=TYPE", "the type of a column that partition folders define"),
         ("json-types", "NAME=COL=TYPE", "the type of a JSON field, like events=day=date"),

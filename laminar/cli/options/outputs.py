@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from laminar.cli.arguments import columns, utf8
 from laminar.errors import ConfigError
 from laminar.io.output_options import OutputOptions
+from laminar.support.home_paths import expand_home
 
 
 def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], int]) -> None:
@@ -19,7 +20,7 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
         default=[],
         metavar="COL[,COL]",
         help="sort the rows of each file: 'ts desc, id'; nulls sort last unless you write 'ts "
-        "nulls first'",
+        "nulls first', whereas ORDER BY ts DESC in laminar sql puts them first",
     )
     add(
         "--partition-by",
@@ -48,6 +49,7 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
     )
     add(
         "--table",
+        type=expand_home,
         metavar="TABLE",
         help="commit the output to a table, in one transaction: delta:FOLDER, delta:URI or "
         "iceberg:CATALOG.NAMESPACE.TABLE",

@@ -15,6 +15,7 @@ from functools import partial
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.piece_reader import (
@@ -43,6 +44,7 @@ from laminar.io.read.sources import Kinds, local_path
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.support.home_paths import expand_home
 from laminar.support.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
@@ -119,6 +121,7 @@ class Files(FixedSource):
                 yield lane, [number, done], batch
 
 
+@checks_arguments(inputs="to stream a frame, write it to a file, or yield it to flow.batches")
 def files(
     *inputs: str | os.PathLike[str],
     columns: Sequence[str] | None = None,
@@ -139,6 +142,7 @@ def files(
     return Files(tuple(map(_absolute, inputs)), _names(columns), options=options)
 
 
+@checks_arguments()
 def folder(
     path: str | os.PathLike[str],
     *,
@@ -167,7 +171,7 @@ def folder(
     job; with ``skip_changes`` it is ignored, together with any rows that it adds.
     """
     options = _options(columns, input_format, csv, folder_types, json_types, bad_rows)
-    place = os.fspath(path)
+    place = expand_home(path)
     if place.lower().startswith("file://"):
         place = local_path(place) or place
     if not (is_uri(place) or place.startswith("iceberg:")) or os.path.isdir(place):
@@ -209,7 +213,7 @@ def _options(
 
 
 def _absolute(given: str | os.PathLike[str]) -> str:
-    name = os.fspath(given)
+    name = expand_home(given)
     return name if is_uri(name) or name.startswith("iceberg:") else os.path.abspath(name)
 
 

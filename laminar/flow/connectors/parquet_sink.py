@@ -24,6 +24,8 @@ from typing import Final, Literal, TypeAlias, get_args
 import pyarrow as pa
 
 from laminar.batch.function_results.stream_features import with_feature_types
+from laminar.config.arguments import checks_arguments
+from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.known_paths import known_name
@@ -65,6 +67,7 @@ from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, Segm
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
 from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.support.home_paths import expand_home
 
 _log = logging.getLogger(__name__)
 
@@ -438,29 +441,31 @@ def absolute(path: str) -> str:
 
 
 def file_options(
-    partition_by: str | Sequence[str], file_bytes: int | None, table: str | None = None
+    partition_by: str | Sequence[str], file_bytes: int | str | None, table: str | None = None
 ) -> OutputOptions:
     """The validated arguments that all file sinks share."""
+    file_bytes = size_bytes(file_bytes, "file_bytes")
     if file_bytes is not None and not _is_at_least(file_bytes, 1):
         raise ConfigError(f"file_bytes must be a positive number of bytes, got {file_bytes!r}")
     folders = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by)
     return OutputOptions(partition_by=folders, file_bytes=file_bytes, table=table)
 
 
+@checks_arguments()
 def parquet(
     path: str | os.PathLike[str],
     *,
     compression: Codec = "snappy",
     partition_by: str | Sequence[str] = (),
-    file_bytes: int | None = None,
+    file_bytes: int | str | None = None,
     file_age_s: float = 0.0,
 ) -> Sink:
     """Write Parquet files to a folder or an ``s3://``, ``gs://`` or ``az://`` URI, exactly once.
 
     ``partition_by`` names columns, or expressions such as ``"date(ts) as day"``, whose values
     become Hive-style folders. A file is published by the first checkpoint at which it is
-    ``file_age_s`` seconds old or has about ``file_bytes``; by default, by the next one. The folder
-    must be empty when the job first starts.
+    ``file_age_s`` seconds old or has about ``file_bytes``, such as ``"128MiB"``; by default, by
+    the next one. The folder must be empty when the job first starts.
     """
     writing = file_options(partition_by, file_bytes)
-    return ParquetFolder(os.fspath(path), compression, "parquet", writing, file_age_s)
+    return ParquetFolder(expand_home(path), compression, "parquet", writing, file_age_s)

@@ -7,6 +7,7 @@ from typing import Protocol, runtime_checkable
 
 import pyarrow as pa
 
+from laminar.errors import ConfigError
 from laminar.state.snapshot import Json
 
 
@@ -53,3 +54,12 @@ class Sink(Protocol):
 
         Only those will still be committed. One worker calls this at the start of each epoch.
         """
+
+
+def check_sink(sink: object, argument: str) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` unless the ``argument`` is a sink."""
+    if not isinstance(sink, Sink):
+        raise ConfigError(
+            f"{argument}: {type(sink).__name__} is not a sink: pass flow.parquet(…), or an object "
+            "with kind, planned, begin, commit and abandon, as help(flow.Sink) describes them"
+        )

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias, cast, runtime_checkab
 import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData, single_batch
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.partition.gather import filter_rows
 from laminar.state.snapshot import Json
@@ -215,17 +216,16 @@ def _check_uses_start(function: object) -> None:
         )
 
 
+@checks_arguments(
+    function="other data cannot be replayed after a failure. Pass a function that takes a batch "
+    "number and yields the batches from that number on"
+)
 def batches(function: Callable[..., Iterator[ArrowData]], *, splits: int = 1) -> Source:
     """Read what ``function(start)`` yields: the batches from number ``start`` on.
 
     The function must be deterministic, because recovery calls it again with another ``start``. With
     ``splits``, the workers call ``function(start, split)`` for each split in ``range(splits)``.
     """
-    if not callable(function):
-        raise ConfigError(
-            f"a {type(function).__name__} cannot be replayed after a failure: pass a function "
-            "that takes a batch number and yields the batches from that number on"
-        )
     if splits < 1:
         raise ConfigError(f"splits must be 1 or more, got {splits}")
     return Batches(function, splits)

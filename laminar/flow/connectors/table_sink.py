@@ -15,6 +15,7 @@ from threading import Lock
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.output_check import OUTPUT_CHECK, CommitId
@@ -47,6 +48,7 @@ from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.home_paths import expand_home
 
 
 class _Connection:
@@ -189,20 +191,21 @@ def appending_delta(
     path: str | os.PathLike[str],
     compression: Codec,
     partition_by: str | Sequence[str],
-    file_bytes: int | None,
+    file_bytes: int | str | None,
     file_age_s: float,
 ) -> TableSink:
     """The sink of :func:`laminar.flow.delta` without a key."""
-    place = absolute(os.fspath(path))
+    place = absolute(expand_home(path))
     writing = file_options(partition_by, file_bytes, f"delta:{place}")
     return TableSink(place, compression, "delta", writing, file_age_s)
 
 
+@checks_arguments()
 def iceberg(
     table: str,
     *,
     compression: Codec = "snappy",
-    file_bytes: int | None = None,
+    file_bytes: int | str | None = None,
     file_age_s: float = 0.0,
 ) -> Sink:
     """Append to an existing Iceberg table, exactly once. Requires the extra ``iceberg``.

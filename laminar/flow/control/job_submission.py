@@ -12,6 +12,7 @@ from typing import ParamSpec, TypeVar
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.config import WORKERS_MAX, JobConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow.connectors.output_check import EmptySourcesError
 from laminar.flow.connectors.sources import START_OVER
@@ -53,6 +54,7 @@ def _with_plain_interrupt(function: Callable[_P, _T]) -> Callable[_P, _T]:
     return call
 
 
+@checks_arguments(job="a stream without a sink is no job, so end it with .write(sink)")
 @_with_plain_interrupt
 @passes_interrupts
 def run(

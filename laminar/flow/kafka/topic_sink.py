@@ -16,6 +16,7 @@ from typing import Any, Final, Literal
 
 from confluent_kafka import KafkaError, KafkaException
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.output_check import NO_COMMIT, OUTPUT_CHECK, CommitId, Receipt
 from laminar.flow.connectors.sink_context import SinkContext
@@ -38,6 +39,7 @@ from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
+from laminar.support.home_paths import expand_home
 
 _log = logging.getLogger(__name__)
 
@@ -220,6 +222,7 @@ class TopicSink:
         return {}
 
 
+@checks_arguments()
 def sink(
     servers: str,
     topic: str,
@@ -257,7 +260,7 @@ def sink(
     return TopicSink(
         usable_servers(servers, settings),
         topic,
-        None if waiting is None else os.path.abspath(waiting),
+        None if waiting is None else os.path.abspath(expand_home(waiting)),
         settings,
         format=format,
         key=key,

@@ -12,9 +12,11 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final, Literal
+from uuid import UUID
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaException, TopicPartition
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.source_context import AVAILABLE_NOW, SourceContext
@@ -159,6 +161,7 @@ def _checked(partitions: Sequence[Any]) -> Sequence[Any]:
     return partitions
 
 
+@checks_arguments()
 def source(
     servers: str,
     topic: str | Sequence[str],
@@ -169,7 +172,7 @@ def source(
     format: Format | None = None,  # noqa: A002 - the usual name
     metadata: Sequence[str] = (),
     dead_letters: Sink | None = None,
-    group: str | None = None,
+    group: str | UUID | None = None,
     on_data_loss: Literal["fail", "warn"] | None = None,
     outage_timeout_s: float | None = None,
 ) -> Source:
@@ -210,7 +213,7 @@ def source(
         format=format,
         metadata=names(metadata),
         dead_letters=dead_letters,
-        group=group,
+        group=None if group is None else str(group),
         on_data_loss=on_data_loss or ("warn" if resets else "fail"),
         outage_timeout_s=outage_timeout_s,
     )

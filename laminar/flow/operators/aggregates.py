@@ -7,7 +7,7 @@ their names and types are a stored format.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
@@ -173,7 +173,9 @@ def checked(columns: Mapping[str, Aggregate]) -> tuple[Specification, ...]:
         raise ConfigError('pass at least one aggregate, such as aggregate(clicks="count")')
     wanted = []
     for name, aggregate in columns.items():
-        source, function = (None, aggregate) if isinstance(aggregate, str) else aggregate
+        given: Any = aggregate
+        is_pair = isinstance(given, Iterable) and not isinstance(given, str)
+        source, function = given if is_pair else (None, given)
         if function not in FUNCTIONS or (source is None and function != "count"):
             raise ConfigError(
                 f'{name}={aggregate!r} is not an aggregate: use "count", or (column, function) '

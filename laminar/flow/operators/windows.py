@@ -121,7 +121,7 @@ def check_timezone(timezone: str, every_us: int) -> None:
         _compute.assume_timezone(timestamps(np.array([_REFERENCE_US])), timezone)
     except (pa.ArrowInvalid, TypeError):
         raise ConfigError(
-            f"unknown time zone {timezone!r}: use an IANA name such as 'Europe/Berlin'"
+            f"timezone: unknown time zone {timezone!r}: use an IANA name such as 'Europe/Berlin'"
         ) from None
 
 

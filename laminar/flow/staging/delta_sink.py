@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.arrow.unifying import concat
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.output_check import OUTPUT_CHECK, Registration
 from laminar.flow.connectors.parquet_sink import Codec
@@ -215,12 +216,13 @@ class _DeltaRecords(RecordingTable):
             register_in(self._files, added, removed)
 
 
+@checks_arguments()
 def delta(
     path: str | os.PathLike[str],
     *,
     compression: Codec = "snappy",
     partition_by: str | Sequence[str] = (),
-    file_bytes: int | None = None,
+    file_bytes: int | str | None = None,
     file_age_s: float = 0.0,
     key: str | Sequence[str] | None = None,
     version: str | None = None,

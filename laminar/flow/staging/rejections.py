@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.errors import ConfigError, OutputError
+from laminar.errors import OutputError
 from laminar.flow.connectors.parquet_sink import absolute
 from laminar.flow.operators.grouping import Flags, Ints, group, where
 from laminar.flow.staging.sink import Commit, StagedSink
@@ -24,6 +24,7 @@ from laminar.io.location import display_name, location
 from laminar.io.read.sources import reason as reason_of
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.partition.gather import gather_rows
+from laminar.support.home_paths import expand_home
 
 REASON: Final = "_error"
 """The column that is added to rejected rows."""
@@ -54,10 +55,8 @@ def converting(column: str) -> Iterator[None]:
 
 
 def rejected_folder(rejected: str | os.PathLike[str] | None) -> str | None:
-    """Validate the argument ``rejected``."""
-    if not isinstance(rejected, str | os.PathLike | None):
-        raise ConfigError(f"rejected must be a folder or a URI, got {type(rejected).__name__}")
-    return None if rejected is None else absolute(os.fspath(rejected))
+    """The argument ``rejected`` as an absolute path or a URI."""
+    return None if rejected is None else absolute(expand_home(rejected))
 
 
 def write_rows(

@@ -40,7 +40,7 @@ def test_iceberg_buckets_in_derived_folders_and_append(source, tmp_path):
     ) == [(key, days[key % 3], bucket(key)) for key in range(3, 30)]
     assert run_shuffle(source, hash="iceberg", append=True, dry_run=True, **options).files == 1
     for other in ("laminar", "spark"):
-        with pytest.raises(OutputError, match=f"written with --hash iceberg, not {other}"):
+        with pytest.raises(OutputError, match=f'written with hash="iceberg", not {other}'):
             run_shuffle(source, hash=other, append=True, dry_run=True, **options)
 
 
@@ -70,7 +70,7 @@ def test_derived_values_follow_the_time_zone_of_the_column(source, function, val
         ({"partition_by": "date(id) as d"}, "requires a timestamp or a date, but 'id' is int64"),
         ({"partition_by": "date(nope) as d"}, "no column 'nope'"),
         ({"partition_by": "date(ts) as id"}, "already has this column"),
-        ({"partition_by": "id", "hash": "spark"}, "cannot bucket by the --partition-by column"),
+        ({"partition_by": "id", "hash": "spark"}, "cannot bucket by the `partition_by` column"),
     ],
 )
 def test_invalid_requests_are_refused(source, tmp_path, options, why):

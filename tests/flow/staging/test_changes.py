@@ -219,7 +219,7 @@ def test_a_table_that_is_replaced_during_a_run_fails_the_job(target, staging):
         ({"key": []}, "at least one key"),
         ({"key": 1}, "must name different columns"),
         ({"key": "k", "deleted": "k"}, "must name different columns"),
-        ({"key": "k", "rejected": flow.parquet("out")}, "rejected must be a folder"),
+        ({"key": "k", "rejected": flow.parquet("out")}, "rejected must be text or a path"),
     ],
 )
 def test_wrong_arguments_are_refused(sink, options, message):

@@ -56,7 +56,7 @@ def test_a_job_can_ask_for_the_records_of_tls(encryption, large_records):
         ({"ports": "9000"}, "too narrow"),
         ({"interface": "no-such0"}, "no network interface 'no-such0'"),
         ({"encryption": None}, "True or False"),
-        ({"on": "dask", "ports": "9000-9100", "advertise": "a.invalid:80"}, "outside --ports"),
+        ({"on": "dask", "ports": "9000-9100", "advertise": "a.invalid:80"}, "outside `ports`"),
     ],
 )
 def test_every_job_refuses_invalid_options_before_it_starts(source, tmp_path, options, message):

@@ -306,10 +306,13 @@ def test_a_partition_of_a_folder_is_compacted_in_place(tmp_path):
 @pytest.mark.parametrize(
     ("options", "why"),
     [
-        ({}, "requires --partition-by or --table"),
+        ({}, "requires `partition_by` or `table`"),
         ({"table": "delta:t", "replace_rows": True}, "mutually exclusive"),
-        ({"partition_by": "day", "overwrite": True}, "partitions and --overwrite are mutually"),
-        ({"partition_by": "day", "out": "s3://b/x"}, "partitions requires a local folder.*--table"),
+        ({"partition_by": "day", "overwrite": True}, "partitions` and `overwrite` are mutually"),
+        (
+            {"partition_by": "day", "out": "s3://b/x"},
+            "partitions` requires a local folder.*`table`",
+        ),
     ],
 )
 def test_options_that_conflict_with_replace_partitions_are_refused(options, why):

@@ -153,13 +153,13 @@ def test_a_table_in_memory_keeps_its_values_and_its_order_for_any_shard_count(or
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"by": "id"}, "--seed and --by"),
-        ({"hash": "spark"}, "--seed and --hash"),
-        ({"sort_by": "id"}, "--seed and --sort-by"),
-        ({"partition_by": "id"}, "--seed and --partition-by"),
-        ({"split_hot_keys": True}, "--seed and --split-hot-keys"),
-        ({"append": True}, "--seed and --append"),
-        ({"table": "delta:t", "replace_partitions": True}, "--seed and --replace-partitions"),
+        ({"by": "id"}, "`seed` and `by`"),
+        ({"hash": "spark"}, "`seed` and `hash`"),
+        ({"sort_by": "id"}, "`seed` and `sort_by`"),
+        ({"partition_by": "id"}, "`seed` and `partition_by`"),
+        ({"split_hot_keys": True}, "`seed` and `split_hot_keys`"),
+        ({"append": True}, "`seed` and `append`"),
+        ({"table": "delta:t", "replace_partitions": True}, "`seed` and `replace_partitions`"),
         *(({"seed": seed}, "whole number") for seed in ("7", 1.5, True, 1 << 64)),
     ],
 )

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.staging.changes import ChangeColumns
@@ -49,6 +50,7 @@ class DatabaseSink(StagedSink):
         self.table.apply(commit, partial(write_rows, self, commit))
 
 
+@checks_arguments()
 def database(
     url: str | os.PathLike[str],
     table: str | tuple[str, str],

@@ -320,7 +320,7 @@ def test_conditions_of_the_polars_dialect_still_work(where):
 def test_data_error_is_reported_once_without_losing_a_worker(tmp_path):
     pq.write_table(pa.table({"s": ["7", "a"]}), path := tmp_path / "x.parquet")
     seen = []
-    with pytest.raises(InputError, match=r"x\.parquet: --where s::int = 7: .*'a'.*TRY"):
+    with pytest.raises(InputError, match=r"x\.parquet: `where` s::int = 7: .*'a'.*TRY"):
         run_shuffle(
             path,
             by="s",
