@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.nested_types import physical_children
 from laminar.partition.gather import (
     compact,
     gather,
@@ -140,7 +141,7 @@ def _needs_trimming(array: Any) -> bool:
         items = array.values
         return int(used_items(array).sum()) * 10 < len(items) * 9 or _needs_trimming(items)
     if pat.is_union(kind) and kind.mode == "dense":
-        children = [array.field(index) for index in range(kind.num_fields)]
+        children = physical_children(array)
         return sum(map(len, children)) > len(array) or any(map(_needs_trimming, children))
     return any(map(_needs_trimming, _children(array)))
 
@@ -154,9 +155,7 @@ def _children(array: Any) -> list[Any]:
     if pat.is_run_end_encoded(kind):
         return [array.values.slice(array.find_physical_offset(), array.find_physical_length())]
     if pat.is_struct(kind) or pat.is_union(kind):
-        return [array.field(index) for index in range(kind.num_fields)]
-    if kind.num_fields:
-        offsets = array.offsets
-        first = offsets[0].as_py()
-        return [array.values.slice(first, offsets[-1].as_py() - first)]
-    return []
+        return physical_children(array)
+    offsets = array.offsets
+    first = offsets[0].as_py()
+    return [array.values.slice(first, offsets[-1].as_py() - first)]

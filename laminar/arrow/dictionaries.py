@@ -14,7 +14,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import physical_children, replace_dictionaries
+from laminar.arrow.nested_types import physical_children, replace_dictionaries, with_type
 
 
 def dictionaries_in(array: Any) -> Iterator[Any]:
@@ -63,27 +63,15 @@ def with_dictionaries(
     beyond its dictionary raises ``pyarrow.ArrowIndexError``.
     """
     remaining = iter(dictionaries)
-    columns = [
-        _restored(column, kind, remaining, check_bounds)
-        for column, kind in zip(indices.columns, schema.types, strict=True)
-    ]
-    return pa.RecordBatch.from_arrays(columns, schema=schema)
 
-
-def _restored(array: Any, kind: Any, dictionaries: Iterator[Any], check_bounds: bool) -> Any:
-    if array.type == kind:
-        return array
-    if isinstance(kind, pa.BaseExtensionType):
-        storage = _restored(array, kind.storage_type, dictionaries, check_bounds)
-        return pa.ExtensionArray.from_storage(kind, storage)
-    if pat.is_dictionary(kind):
-        values = next(dictionaries)
+    def with_next_dictionary(array: Any, kind: Any) -> Any:
+        values = next(remaining)
         if check_bounds:
             pa.DictionaryArray.from_arrays(array, values, safe=True)
         return pa.DictionaryArray.from_buffers(kind, len(array), array.buffers(), values)
-    children = [
-        _restored(child, kind.field(index).type, dictionaries, check_bounds)
-        for index, child in enumerate(physical_children(array))
+
+    columns = [
+        with_type(column, kind, with_next_dictionary)
+        for column, kind in zip(indices.columns, schema.types, strict=True)
     ]
-    buffers = array.buffers()[: kind.num_buffers]
-    return pa.Array.from_buffers(kind, len(array), buffers, children=children)
+    return pa.RecordBatch.from_arrays(columns, schema=schema)

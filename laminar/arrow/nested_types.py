@@ -55,6 +55,28 @@ def replace_dictionaries(kind: Any, change: Callable[[Any], Any]) -> Any:
     )
 
 
+def with_type(array: Any, kind: Any, convert: Callable[[Any, Any], Any]) -> Any:
+    """Give an array without offsets the type ``kind``, which differs only in its dictionaries.
+
+    ``convert(child, dictionary type)`` builds each of those, depth first. pyarrow's own ``view``
+    fails for some nested types.
+    """
+    if array.type == kind:
+        return array
+    if isinstance(array.type, pa.BaseExtensionType):
+        return with_type(array.storage, kind, convert)
+    if isinstance(kind, pa.BaseExtensionType):
+        return pa.ExtensionArray.from_storage(kind, with_type(array, kind.storage_type, convert))
+    if pat.is_dictionary(kind):
+        return convert(array, kind)
+    children = [
+        with_type(child, kind.field(index).type, convert)
+        for index, child in enumerate(physical_children(array))
+    ]
+    buffers = array.buffers()[: kind.num_buffers]
+    return pa.Array.from_buffers(kind, len(array), buffers, array.null_count, children=children)
+
+
 def with_fields(kind: Any, fields: list[Any]) -> Any:
     """Return the nested type ``kind`` with other child ``fields``."""
     if pat.is_struct(kind):

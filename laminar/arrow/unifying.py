@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import any_type, physical_children, replace_dictionaries
+from laminar.arrow.nested_types import any_type, replace_dictionaries, with_type
 from laminar.partition.gather import gather
 from laminar.support.schema_cache import once_per_schema
 
@@ -84,23 +84,9 @@ def _bit_dictionary(kind: Any) -> Any:
 
 def _viewed(column: Any, kind: Any) -> Any:
     copies = [gather(chunk, np.arange(len(chunk))) for chunk in column.chunks]
-    return pa.chunked_array([_with_type(copy, kind) for copy in copies], kind)
+    return pa.chunked_array([with_type(copy, kind, _with_viewed_values) for copy in copies], kind)
 
 
-def _with_type(array: Any, kind: Any) -> Any:
-    """Reinterpret an array without offsets. pyarrow's own ``view`` fails for some nested types."""
-    if array.type == kind:
-        return array
-    if isinstance(array.type, pa.BaseExtensionType):
-        return _with_type(array.storage, kind)
-    if isinstance(kind, pa.BaseExtensionType):
-        return pa.ExtensionArray.from_storage(kind, _with_type(array, kind.storage_type))
-    if pat.is_dictionary(kind):
-        values = array.dictionary.view(kind.value_type)
-        return pa.DictionaryArray.from_arrays(array.indices, values, ordered=kind.ordered)
-    children = [
-        _with_type(child, kind.field(index).type)
-        for index, child in enumerate(physical_children(array))
-    ]
-    buffers = array.buffers()[: kind.num_buffers]
-    return pa.Array.from_buffers(kind, len(array), buffers, array.null_count, children=children)
+def _with_viewed_values(array: Any, kind: Any) -> Any:
+    values = array.dictionary.view(kind.value_type)
+    return pa.DictionaryArray.from_arrays(array.indices, values, ordered=kind.ordered)

@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
+from laminar.io.nested import decoded_type
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 from laminar.partition.fingerprint import keys_colocate
 
@@ -29,7 +30,7 @@ def aligned(
         fields = {name: schemas[name].field(key) for name, key in zip(keys, columns, strict=True)}
         typed = [name for name in fields if not pat.is_null(fields[name].type)]
         typed = [name for name in typed if name not in empty] or typed[:1]
-        kinds = [decoded(fields[name].type) for name in typed] or [pa.null()]
+        kinds = [decoded_type(fields[name].type) for name in typed] or [pa.null()]
         alike = keys_colocate(kinds)
         common = kinds[0] if alike else _common(kinds)
         if common is None:
@@ -43,11 +44,6 @@ def aligned(
                 index = result[name].get_field_index(field.name)
                 result[name] = result[name].set(index, field.with_type(common))
     return result
-
-
-def decoded(kind: Any) -> Any:
-    """The type of the values, if ``kind`` is a dictionary."""
-    return kind.value_type if pat.is_dictionary(kind) else kind
 
 
 def _common(kinds: Sequence[Any]) -> Any:

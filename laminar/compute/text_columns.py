@@ -10,9 +10,9 @@ from itertools import chain, permutations
 
 import pyarrow as pa
 
-from laminar.compute.key_types import aligned, decoded
+from laminar.compute.key_types import aligned
 from laminar.errors import UnsupportedKeyError
-from laminar.io.nested import is_text
+from laminar.io.nested import decoded_type, is_text
 from laminar.io.read.dirty_columns import TextUses, nearest_valid
 
 
@@ -39,7 +39,7 @@ class TextColumns:
         """The input and the name of each dirty column."""
         for name, schema in schemas.items():
             for position, field in enumerate(schema):
-                self._kinds[column_id(name, position)] = decoded(field.type)
+                self._kinds[column_id(name, position)] = decoded_type(field.type)
                 if field.name.lower() in dirty[name] and not is_text(field.type):
                     self._dirty[column_id(name, position)] = (name, field.name.lower())
 

@@ -16,7 +16,7 @@ import pyarrow.compute as pc
 import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
-from laminar.partition.gather import buffer_of, gather
+from laminar.partition.gather import buffer_of, decoded, gather, value_type
 from laminar.partition.hashing import NANOSECONDS_PER_UNIT, VNodes, null_mask, raw_values
 from laminar.partition.murmur3 import Words, hash_bytes, hash_bytes_spark, hash_int, hash_long
 
@@ -32,13 +32,6 @@ _BYTES: Final = (
     pa.binary(),
     pa.large_binary(),
     pa.binary_view(),
-)
-_LISTS: Final = (
-    pa.ListType,
-    pa.LargeListType,
-    pa.FixedSizeListType,
-    pa.ListViewType,
-    pa.LargeListViewType,
 )
 
 
@@ -88,7 +81,7 @@ def check_iceberg_key(key_type: pa.DataType, name: str = "") -> None:
 
 
 def _check(engine: str, allows: Callable[[Any], bool], kind: pa.DataType, name: str) -> None:
-    if not allows(_value_type(kind)):
+    if not allows(value_type(kind)):
         column = f"column {name!r}: " if name else ""
         raise UnsupportedKeyError(
             f"{column}{engine} cannot bucket by {kind}: cast the key or use the default hash"
@@ -103,24 +96,16 @@ def _iceberg_allows(kind: Any) -> bool:
 
 
 def _spark_allows(kind: Any) -> bool:
-    if pat.is_map(kind):
+    if pat.is_map(kind) or pat.is_union(kind):
         return False
-    if isinstance(kind, (pa.StructType, *_LISTS)):
-        return all(_spark_allows(_value_type(kind.field(i).type)) for i in range(kind.num_fields))
+    if pat.is_nested(kind):
+        return all(_spark_allows(value_type(kind.field(i).type)) for i in range(kind.num_fields))
     others = (pa.null(), pa.bool_(), pa.uint64(), pa.float32(), pa.float64())
     return _iceberg_allows(kind) or kind in others or pat.is_duration(kind)
 
 
 def _is_bytes(kind: Any) -> bool:
     return kind in _BYTES or pat.is_fixed_size_binary(kind)
-
-
-def _value_type(kind: Any) -> Any:
-    if isinstance(kind, pa.BaseExtensionType):
-        return _value_type(kind.storage_type)
-    if pat.is_dictionary(kind) or pat.is_run_end_encoded(kind):
-        return _value_type(kind.value_type)
-    return kind
 
 
 def _decoded(array: Any) -> Any:
@@ -132,8 +117,7 @@ def _decoded(array: Any) -> Any:
             values = values.cast(pa.large_binary())
         return values.take(array.indices)
     if pat.is_run_end_encoded(array.type):
-        rows = np.arange(array.offset, array.offset + len(array))
-        return _decoded(gather(array.values, _integers(array.run_ends).searchsorted(rows, "right")))
+        return _decoded(decoded(array))
     return array
 
 
@@ -199,7 +183,7 @@ def _spark_values(array: Any, seeds: Words) -> Words:
         for index in range(kind.num_fields):
             seeds = _spark(array.field(index), seeds)
         return seeds
-    if isinstance(kind, _LISTS):
+    if kind.num_fields:
         return _spark_list(array, seeds)
     if _is_bytes(kind):
         return hash_bytes_spark(array.cast(pa.large_binary()), seeds)

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import PartitionerMismatchError
+from laminar.partition.gather import value_type
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import HASH_VERSION
 from laminar.partition.keyless_partitioners import (
@@ -204,10 +205,7 @@ def hash_classes(kind: Any, hash: str = "laminar") -> dict[str, str]:  # noqa: A
 
     Equal values of one class have equal hashes. The null type fits every class and has no entry.
     """
-    if isinstance(kind, pa.BaseExtensionType):
-        return hash_classes(kind.storage_type, hash)
-    if pat.is_dictionary(kind) or pat.is_run_end_encoded(kind):
-        return hash_classes(kind.value_type, hash)
+    kind = value_type(kind)
     if pat.is_null(kind):
         return {}
     classes = {"": _class_of(kind, hash)}

@@ -12,7 +12,7 @@ which would otherwise be sent with every slice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cache
 from itertools import pairwise
 from typing import Any, Final, TypeAlias
@@ -50,7 +50,7 @@ def gather(array: pa.Array[Any], positions: Positions) -> pa.Array[Any]:
         return taken
     if is_view(array.type):
         return compact(_take_views(array, positions))
-    return _rebuilder(array.type)(array, positions)
+    return _gather_nested(array, positions)
 
 
 def gather_rows(batch: pa.RecordBatch, positions: Positions) -> pa.RecordBatch:
@@ -115,6 +115,13 @@ def _storage(kind: Any) -> Any:
     return _storage(kind.storage_type) if isinstance(kind, pa.BaseExtensionType) else kind
 
 
+def value_type(kind: Any) -> Any:
+    """The type of the values of ``kind``, without any extension, dictionary or run-end encoding."""
+    kind = _storage(kind)
+    is_encoded = pat.is_dictionary(kind) or pat.is_run_end_encoded(kind)
+    return value_type(kind.value_type) if is_encoded else kind
+
+
 def filter_rows(batch: pa.RecordBatch, condition: Any) -> pa.RecordBatch:
     """``batch.filter(condition)``, which is wrong for slices of nested fixed-size lists."""
     if any(map(_has_matrix, batch.schema.types)):
@@ -144,7 +151,7 @@ def unused_view_bytes(array: pa.Array[Any]) -> int:
 
 def used_items(array: Any) -> npt.NDArray[np.bool_]:
     """Which items of a list view array any of its rows refers to: ``bool[len(values)]``."""
-    starts, lengths = _list_view_ranges(array)
+    starts, lengths = list_view_ranges(array)
     # Ranges may overlap: an item is used where more of them have begun than ended.
     depth = np.zeros(len(array.values) + 1, np.int64)
     np.add.at(depth, starts, 1)
@@ -153,7 +160,7 @@ def used_items(array: Any) -> npt.NDArray[np.bool_]:
     return used
 
 
-def _list_view_ranges(array: Any) -> tuple[Positions, Positions]:
+def list_view_ranges(array: Any) -> tuple[Positions, Positions]:
     """The start offset and item count of each row; a null has no items."""
     starts = array.offsets.to_numpy().astype(np.int64)
     lengths = array.sizes.to_numpy().astype(np.int64)
@@ -325,10 +332,14 @@ def valid_rows(array: pa.Array[Any]) -> npt.NDArray[np.bool_]:
     rows: Any = array
     # pyarrow crashes when the values of a dictionary are of type null.
     flags: Any = (rows.indices if pat.is_dictionary(rows.type) else rows).is_valid()
-    first, skipped = divmod(flags.offset, 8)
-    bits = np.frombuffer(flags.buffers()[1], np.uint8, offset=first)
-    valid = np.unpackbits(bits, bitorder="little", count=skipped + len(array))
-    return valid[skipped:].view(np.bool_)
+    return unpack_bits(flags.buffers()[1], flags.offset, len(array))
+
+
+def unpack_bits(bitmap: Any, start: int, count: int) -> npt.NDArray[np.bool_]:
+    """``count`` bits of an Arrow bitmap, from bit ``start`` on."""
+    first, skipped = divmod(start, 8)
+    packed = np.frombuffer(bitmap, np.uint8, offset=first)
+    return np.unpackbits(packed, bitorder="little", count=skipped + count)[skipped:].view(np.bool_)
 
 
 def buffer_of(values: npt.NDArray[Any]) -> pa.Buffer:
@@ -394,7 +405,7 @@ def _gather_list_view(array: Any, positions: Positions) -> pa.Array[Any]:
     picked = _picked_views(array, positions)
     used = used_items(picked)
     moved = np.append(0, np.cumsum(used))
-    starts, lengths = _list_view_ranges(picked)
+    starts, lengths = list_view_ranges(picked)
     wide = array.offsets.type.to_pandas_dtype()
     buffers = [
         picked.buffers()[0],
@@ -442,25 +453,19 @@ def _gather_union(array: Any, positions: Positions) -> pa.Array[Any]:
     return pa.Array.from_buffers(kind, len(positions), buffers, children=children)
 
 
-def _gather_extension(array: Any, positions: Positions) -> pa.Array[Any]:
-    return pa.ExtensionArray.from_storage(array.type, gather(array.storage, positions))
-
-
-_Rebuilder: TypeAlias = Callable[[Any, Positions], "pa.Array[Any]"]
-
-
-def _rebuilder(kind: pa.DataType) -> _Rebuilder:
-    """The gather function for a type that is neither plain nor a view."""
+def _gather_nested(array: Any, positions: Positions) -> pa.Array[Any]:
+    """:func:`gather` for a type that is neither plain nor a view."""
+    kind = array.type
     if isinstance(kind, pa.BaseExtensionType):
-        return _gather_extension
+        return pa.ExtensionArray.from_storage(kind, gather(array.storage, positions))
     if pat.is_struct(kind):
-        return _gather_struct
+        return _gather_struct(array, positions)
     if pat.is_fixed_size_list(kind):
-        return _gather_fixed_size_list
+        return _gather_fixed_size_list(array, positions)
     if pat.is_list_view(kind) or pat.is_large_list_view(kind):
-        return _gather_list_view
+        return _gather_list_view(array, positions)
     if pat.is_run_end_encoded(kind):
-        return _gather_run_end_encoded
+        return _gather_run_end_encoded(array, positions)
     if pat.is_union(kind):
-        return _gather_union
-    return _gather_list
+        return _gather_union(array, positions)
+    return _gather_list(array, positions)

@@ -15,6 +15,7 @@ XXH3-64 (Collet) for bytes, the multiply-shift range reduction (Lemire 2019) for
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -23,7 +24,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import ConfigError, UnsupportedKeyError
-from laminar.partition.gather import gather
+from laminar.partition.gather import gather, list_view_ranges, ranges, unpack_bits
 from laminar.partition.row_numbers import uninitialized
 
 HASH_VERSION: Final = 1
@@ -161,12 +162,7 @@ def raw_values(array: pa.Array[Any], dtype: npt.DTypeLike, width: int = 1) -> np
 
 def null_mask(array: pa.Array[Any]) -> npt.NDArray[np.bool_]:
     """The nulls of an array that has a validity bitmap: ``bool[len(array)]``."""
-    bitmap: Any = array.buffers()[0]
-    first, skipped = divmod(array.offset, 8)
-    bits = np.frombuffer(bitmap, np.uint8, offset=first)
-    valid = np.unpackbits(bits, bitorder="little", count=skipped + len(array))
-    is_null: npt.NDArray[np.bool_] = valid[skipped:] == 0
-    return is_null
+    return ~unpack_bits(array.buffers()[0], array.offset, len(array))
 
 
 def _hash_null(array: pa.Array[Any]) -> Hashes:
@@ -224,19 +220,10 @@ def _hash_date64(array: pa.Array[Any]) -> Hashes:
     return _hash_ticks(raw_values(array, np.int64), NANOSECONDS_PER_UNIT["ms"], _INSTANT)
 
 
-def _hash_timestamp(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(raw_values(array, np.int64), NANOSECONDS_PER_UNIT[array.type.unit], _INSTANT)
-
-
-def _hash_time(array: pa.Array[Any]) -> Hashes:
+def _hash_time(family: np.uint64, array: pa.Array[Any]) -> Hashes:
+    """Hash a timestamp, a time of day or a duration: any type that has a unit."""
     ticks = raw_values(array, f"i{array.type.bit_width // 8}")
-    return _hash_ticks(ticks, NANOSECONDS_PER_UNIT[array.type.unit], _TIME_OF_DAY)
-
-
-def _hash_duration(array: pa.Array[Any]) -> Hashes:
-    return _hash_ticks(
-        raw_values(array, np.int64), NANOSECONDS_PER_UNIT[array.type.unit], _DURATION
-    )
+    return _hash_ticks(ticks, NANOSECONDS_PER_UNIT[array.type.unit], family)
 
 
 def _hash_decimal(array: pa.Array[Any]) -> Hashes:
@@ -342,29 +329,19 @@ def _hash_struct(array: Any) -> Hashes:
 def _hash_list(array: Any) -> Hashes:
     offsets = array.offsets.to_numpy().astype(np.int64)
     items = array.values.slice(offsets[0], offsets[-1] - offsets[0])
-    return _hash_items(items, np.diff(offsets))
+    return _reduce_items(hash_array(items), np.diff(offsets))
 
 
 def _hash_fixed_size_list(array: Any) -> Hashes:
     size = array.type.list_size
     items = array.values.slice(array.offset * size, len(array) * size)
-    return _hash_items(items, np.full(len(array), size, np.int64))
+    return _reduce_items(hash_array(items), np.full(len(array), size, np.int64))
 
 
 def _hash_list_view(array: Any) -> Hashes:
     """Lay the items of each row end to end, then hash as a list."""
-    sizes = array.sizes.to_numpy().astype(np.int64)
-    if array.null_count:  # offsets and sizes of a null mean nothing
-        sizes = np.where(null_mask(array), 0, sizes)
-    stops = np.cumsum(sizes)
-    shift = array.offsets.to_numpy().astype(np.int64) - (stops - sizes)
-    positions = np.arange(stops[-1]) + np.repeat(shift, sizes)
-    return _reduce_items(hash_array(array.values)[positions], sizes)
-
-
-def _hash_items(items: pa.Array[Any], lengths: npt.NDArray[np.int64]) -> Hashes:
-    """Hash rows of ``lengths`` consecutive ``items``."""
-    return _reduce_items(hash_array(items), lengths)
+    starts, lengths = list_view_ranges(array)
+    return _reduce_items(hash_array(array.values)[ranges(starts, lengths)], lengths)
 
 
 def _reduce_items(hashes: Hashes, lengths: npt.NDArray[np.int64]) -> Hashes:
@@ -394,14 +371,14 @@ _CONTRACT: Final[tuple[tuple[Callable[[pa.DataType], bool], _Hasher], ...]] = (
     (pat.is_large_string, _hash_bytes),
     (pat.is_string_view, _hash_bytes),
     (pat.is_dictionary, _hash_dictionary),
-    (pat.is_timestamp, _hash_timestamp),
+    (pat.is_timestamp, partial(_hash_time, _INSTANT)),
     (pat.is_date32, _hash_date32),
     (pat.is_date64, _hash_date64),
     (pat.is_decimal, _hash_decimal),
     (pat.is_floating, _hash_float),
     (pat.is_boolean, _hash_boolean),
-    (pat.is_time, _hash_time),
-    (pat.is_duration, _hash_duration),
+    (pat.is_time, partial(_hash_time, _TIME_OF_DAY)),
+    (pat.is_duration, partial(_hash_time, _DURATION)),
     (pat.is_binary, _hash_bytes),
     (pat.is_large_binary, _hash_bytes),
     (pat.is_fixed_size_binary, _hash_bytes),

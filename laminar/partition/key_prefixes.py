@@ -12,6 +12,7 @@ import numpy.typing as npt
 import pyarrow.types as pat
 
 from laminar.partition.gather import valid_rows
+from laminar.partition.hashing import raw_values
 
 _WORD_BYTES: Final = 8
 _HIGHEST: Final = (1 << 64) - 1
@@ -45,8 +46,7 @@ def key_prefixes(
 
 def _integers(column: Any) -> npt.NDArray[np.uint64]:
     is_unsigned, width = pat.is_unsigned_integer(column.type), column.type.byte_width
-    dtype = f"u{width}" if is_unsigned else f"i{width}"
-    values = np.frombuffer(column.buffers()[1], dtype, len(column), width * column.offset)
+    values = raw_values(column, f"u{width}" if is_unsigned else f"i{width}")
     sign_bit = np.uint64(0 if is_unsigned else 1 << 63)
     return values.astype(np.uint64) ^ sign_bit
 

@@ -15,7 +15,7 @@ import pyarrow.types as pat
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.model import NodeId
 from laminar.partition.batch_split import split_by_node
-from laminar.partition.gather import Positions, gather
+from laminar.partition.gather import Positions, gather, value_type
 from laminar.partition.gather import ranges as concatenated_ranges
 from laminar.partition.key_prefixes import key_prefixes
 from laminar.partition.partitioner import Parts, checked_nodes, column_index, key_names
@@ -260,10 +260,7 @@ def _comparable_type(kind: Any, name: str) -> pa.DataType:
 
     Raises :class:`UnsupportedKeyError` for types whose values have no order.
     """
-    if isinstance(kind, pa.BaseExtensionType):
-        return _comparable_type(kind.storage_type, name)
-    if pat.is_dictionary(kind) or pat.is_run_end_encoded(kind):
-        return _comparable_type(kind.value_type, name)
+    kind = value_type(kind)
     if pat.is_string(kind) or pat.is_large_string(kind) or pat.is_string_view(kind):
         return pa.large_string()
     if pat.is_binary(kind) or pat.is_large_binary(kind) or pat.is_binary_view(kind):

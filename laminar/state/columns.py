@@ -25,6 +25,7 @@ from laminar.partition.gather import (
     null_row,
     valid_rows,
 )
+from laminar.partition.hashing import raw_values
 from laminar.state.heap import SLACK_BYTES, Heap
 from laminar.state.index import Slots
 
@@ -178,13 +179,7 @@ class FixedColumn:
     def _raw(self, values: Any) -> npt.NDArray[Any]:
         if self._boolean:
             values = values.cast(pa.uint8())
-        data, dtype = values.buffers()[1], self._cells.dtype
-        if data is None:  # Arrow may omit an empty buffer
-            return np.zeros(len(values), dtype)
-        raw: npt.NDArray[Any] = np.frombuffer(
-            data, dtype, len(values), values.offset * dtype.itemsize
-        )
-        return raw
+        return raw_values(values, self._cells.dtype)
 
     def _array(self, cells: npt.NDArray[Any], valid: Flags) -> pa.Array[Any]:
         data = bitmap_of(cells != 0) if self._boolean else buffer_of(cells)

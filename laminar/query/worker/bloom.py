@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.partition.gather import array_of, gather_rows
-from laminar.partition.hashing import hash_columns
+from laminar.partition.hashing import hash_columns, raw_values
 
 SCHEMA: Final = pa.schema([("word", pa.uint64())])
 
@@ -61,12 +61,7 @@ def build_filter(
 
 def read_filter(batches: Iterable[pa.RecordBatch]) -> Any:
     """Join the rows from :func:`build_filter`, in batches of any size, into one NumPy array."""
-    parts = []
-    for batch in batches:
-        column: Any = batch.column(0)
-        _, data = column.buffers()
-        parts.append(np.frombuffer(data, np.uint64, count=len(column), offset=8 * column.offset))
-    return np.concatenate(parts)
+    return np.concatenate([raw_values(batch.column(0), np.uint64) for batch in batches])
 
 
 def filter_rows(

@@ -14,6 +14,8 @@ import pyarrow as pa
 import pyarrow.types as pat
 from xxhash import xxh3_128
 
+from laminar.partition.gather import unpack_bits
+
 
 class Digest:
     """A running hash of the batches that pass through :meth:`observe`."""
@@ -68,10 +70,10 @@ class _ColumnDigest:
         start = column.offset
         rows = len(column)
         if column.null_count:
-            null_rows: Any = np.flatnonzero(_unpack_bits(validity, start, rows) == 0) + first_row
+            null_rows: Any = np.flatnonzero(~unpack_bits(validity, start, rows)) + first_row
             self._nulls.update(null_rows)
         if self._is_boolean:
-            self._values.update(_unpack_bits(buffers[0], start, rows))
+            self._values.update(unpack_bits(buffers[0], start, rows).tobytes())
         elif width := self._value_bytes:
             self._values.update(buffers[0].slice(start * width, rows * width))
         else:
@@ -89,11 +91,3 @@ def _has_fixed_width(data_type: Any) -> bool:
         or pat.is_decimal(data_type)
         or pat.is_fixed_size_binary(data_type)
     )
-
-
-def _unpack_bits(bitmap: Any, start: int, count: int) -> Any:
-    """Return ``count`` bits of an Arrow bitmap from bit ``start``, as one byte each."""
-    first_byte, first_bit = divmod(start, 8)
-    end_byte = (start + count + 7) // 8
-    packed = np.frombuffer(bitmap, np.uint8)[first_byte:end_byte]
-    return np.unpackbits(packed, bitorder="little")[first_bit : first_bit + count]

@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
+from laminar.arrow.codec import copied
 from laminar.arrow.compaction import to_ipc_stream
 from laminar.arrow.unifying import concat
 from laminar.partition.gather import array_of, gather_rows
@@ -79,7 +80,7 @@ class Sampler:
         """The stride, and the sample as an Arrow IPC stream, which has no bytes without rows."""
         if not self._sample:
             return self._stride, b""
-        return self._stride, to_ipc_stream([_concatenate(self._sample)]).to_pybytes()
+        return self._stride, to_ipc_stream([copied(concat(self._sample))]).to_pybytes()
 
 
 @dataclass(frozen=True)
@@ -131,7 +132,7 @@ def _combine_samples(samples: Sequence[tuple[int, bytes]]) -> pa.RecordBatch:
         if data:
             batches = list(pa.ipc.open_stream(data))
             thinned.append(_thin(batches, largest_stride // stride, rng))
-    return _concatenate(thinned)
+    return copied(concat(thinned))
 
 
 def _partitioner_order(order: Sequence[SortKey]) -> tuple[dict[str, Order], Nulls]:
@@ -197,9 +198,3 @@ def _thin(
     """Copy one random row of every ``stride`` rows of the batches into one batch."""
     combined = concat(list(batches))
     return gather_rows(combined, _random_rows(0, len(combined), stride, rng))
-
-
-def _concatenate(batches: Sequence[pa.RecordBatch]) -> pa.RecordBatch:
-    """Copy all rows of the batches into one batch, whose buffers hold only those rows."""
-    combined = concat(list(batches))
-    return gather_rows(combined, np.arange(len(combined)))
