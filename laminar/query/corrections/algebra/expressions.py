@@ -152,6 +152,11 @@ def definition_of(value: Expr) -> Expr:
     return value
 
 
+def columns_in(values: Iterable[Expr]) -> set[Column]:
+    """Return the columns that any of ``values`` reads."""
+    return {column for value in values for column in value.columns}
+
+
 # --- SQL text ---
 
 

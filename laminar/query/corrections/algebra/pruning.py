@@ -13,7 +13,7 @@ from dataclasses import replace
 from itertools import compress
 
 from laminar.query.corrections.algebra import relations as rel
-from laminar.query.corrections.algebra.expressions import Column
+from laminar.query.corrections.algebra.expressions import Column, columns_in
 from laminar.query.corrections.algebra.relations import Join, Project, Relation, Source, Union
 
 
@@ -80,15 +80,9 @@ def _mark_branch_columns(union: Union, used_columns: dict[Relation, set[Column]]
 
 def _required_input_columns(relation: Relation, used: set[Column]) -> set[Column]:
     """Return the columns that an operator needs from its inputs to produce those in ``used``."""
-    required: set[Column] = set()
     if isinstance(relation, Project):
-        for column, value in relation.items:
-            if column in used:
-                required |= value.columns
-        return required
-    required |= used
-    for value in relation.expressions:
-        required |= value.columns
+        return columns_in(value for column, value in relation.items if column in used)
+    required = used | columns_in(relation.expressions)
     if isinstance(relation, Join):
         # A lateral right side reads columns of the left side.
         required |= relation.right.outer_references

@@ -47,6 +47,10 @@ class Relation:
         """The expressions that the operator evaluates on the columns of its inputs."""
         return []
 
+    def nodes(self) -> Iterator[Expr]:
+        """Yield all nodes of the operator's expressions, parents first."""
+        return chain.from_iterable(value.walk() for value in self.expressions)
+
     def with_inputs(self, *inputs: Relation) -> Self:
         """Return a copy of this operator with other inputs."""
         if not inputs:
@@ -60,9 +64,7 @@ class Relation:
     @cached_property
     def outer_references(self) -> frozenset[Column]:
         """The outer references: columns of enclosing queries that are read here or below."""
-        used: set[Column] = set()
-        for value in self.expressions:
-            used.update(value.columns)
+        used = ex.columns_in(self.expressions)
         for child in self.inputs:
             used.update(child.outer_references)
         # Subtract last, because the right side of a lateral join reads columns of the left side.
@@ -73,11 +75,7 @@ class Relation:
     @cached_property
     def below(self) -> tuple[Relation, ...]:
         """The operator's children: first its inputs, then the relation of each subquery once."""
-        subqueries = []
-        for value in self.expressions:
-            for node in value.walk():
-                if isinstance(node, Subquery):
-                    subqueries.append(node.relation)
+        subqueries = [node.relation for node in self.nodes() if isinstance(node, Subquery)]
         return (*self.inputs, *dict.fromkeys(subqueries))
 
     @cached_property
@@ -285,6 +283,12 @@ class Union(Relation):
         return self.outputs
 
     @property
+    def items(self) -> Iterator[tuple[Column, Expr]]:
+        """Each output column with its column in a branch, for all branches."""
+        for branch in self.branches:
+            yield from zip(self.outputs, branch.columns, strict=True)
+
+    @property
     def expressions(self) -> list[Expr]:
         branch_columns: list[Expr] = []
         for branch in self.branches:
@@ -308,6 +312,13 @@ def selected(rows: Relation, columns: Sequence[Column]) -> Relation:
     if rows.columns == tuple(columns):
         return rows
     return Project(rows, passthrough_items(columns))
+
+
+def with_values(
+    rows: Relation, columns: Iterable[Column], values: Mapping[Column, Expr]
+) -> Project:
+    """Project ``rows`` to ``columns``. Those in ``values`` are computed, and the others passed."""
+    return Project(rows, tuple((column, values.get(column, column)) for column in columns))
 
 
 def renamed(rows: Relation, values: Iterable[Expr] | None = None) -> Project:
@@ -382,8 +393,10 @@ def aggregated(
     return Aggregate(rows, calls_on_columns, tuple(keys))
 
 
-def regrouped(rows: Aggregate, below: Relation, keys: Mapping[Column, Column]) -> Aggregate:
-    """Copy an aggregation onto the input ``below``. ``keys`` maps each old key to the new one."""
+def regrouped(rows: Aggregate, values: Iterable[Expr]) -> tuple[Aggregate, dict[Column, Column]]:
+    """Copy an aggregation with another value for each key, and map each old key to the new one."""
+    below, columns = append_columns(rows.input, values)
+    keys = dict(zip(rows.keys, columns, strict=True))
 
     def use_new_keys(value: Expr) -> Expr:
         return value.replaced(keys)
@@ -397,7 +410,7 @@ def regrouped(rows: Aggregate, below: Relation, keys: Mapping[Column, Column]) -
     grouping_sets = []
     for grouping_set in rows.sets:
         grouping_sets.append(tuple(keys[key] for key in grouping_set))
-    return Aggregate(below, tuple(calls), tuple(keys.values()), tuple(grouping_sets))
+    return Aggregate(below, tuple(calls), tuple(keys.values()), tuple(grouping_sets)), keys
 
 
 def resorted(rows: Sort, values: Iterable[Expr]) -> Relation:

@@ -283,12 +283,8 @@ def _negate_if(is_negated: bool, condition: Expr) -> Expr:
     return ex.negated(condition) if is_negated else condition
 
 
-def _bind_is_null(operand: Node, scope: Scope) -> Expr:
-    return ex.postfix("IS NULL", bind(operand, scope))
-
-
-def _bind_is_not_null(operand: Node, scope: Scope) -> Expr:
-    return ex.postfix("IS NOT NULL", bind(operand, scope))
+def _bind_postfix(op: str, operand: Node, scope: Scope) -> Expr:
+    return ex.postfix(op, bind(operand, scope))
 
 
 def _bind_between(body: Node, scope: Scope) -> Expr:
@@ -439,8 +435,8 @@ _BINDERS: Final[dict[str, Callable[[Node, Scope], Expr | None]]] = {
     "Array": _bind_array,
     "BinaryOp": _bind_binary_operator,
     "UnaryOp": _bind_unary_operator,
-    "IsNull": _bind_is_null,
-    "IsNotNull": _bind_is_not_null,
+    "IsNull": partial(_bind_postfix, "IS NULL"),
+    "IsNotNull": partial(_bind_postfix, "IS NOT NULL"),
     "Between": _bind_between,
     "InList": _bind_in_list,
     "Case": _bind_case,

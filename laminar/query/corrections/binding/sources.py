@@ -241,12 +241,8 @@ def _bind_scan(table: Table, scope: Scope) -> BoundRelation:
 def bind_opaque_source(text: str, scope: Scope) -> BoundRelation:
     """Bind SQL such as ``range(10)``, which stays as it is, and ask DataFusion for its columns."""
     schema = scope.catalog.schema_of(f"SELECT * FROM {text}")
-    source = Source(text, tuple(_source_fields(schema)))
-    return BoundRelation.from_names(source, schema.names)
-
-
-def _source_fields(schema: pa.Schema) -> list[tuple[Column, str]]:
-    return [(Column(field.name, field.type), quoted(field.name)) for field in schema]
+    fields = tuple((Column(field.name, field.type), quoted(field.name)) for field in schema)
+    return BoundRelation.from_names(Source(text, fields), schema.names)
 
 
 def _bind_table_function(body: Node, scope: Scope) -> BoundRelation:

@@ -53,8 +53,7 @@ class Widths:
         for rows in rel.walk(root):
             if isinstance(rows, Source):
                 self._add_source(rows)
-            nodes = (node for value in rows.expressions for node in value.walk())
-            computed = [node for node in nodes if not node.is_constant]
+            computed = [node for node in rows.nodes() if not node.is_constant]
             row_bytes = sum(map(self.of, rows.columns))
             self.row_bytes = max([self.row_bytes, row_bytes, *map(self.of, computed)])
 

@@ -16,7 +16,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Compute, without_repetitions
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Project, Relation
+from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
 from laminar.query.corrections.rules.equality.canonical import canonical
@@ -50,8 +50,7 @@ def correct_calls(rows: Relation, catalog: Catalog) -> Relation:
 
     needed_calls = [(column, call) for call, column in column_by_call.items()]
     input_rows, calls = rel.with_arguments(rows.input, needed_calls)
-    items = tuple((output, results.get(output, output)) for output in rows.columns)
-    return Project(replace(rows, input=input_rows, calls=calls), items)
+    return rel.with_values(replace(rows, input=input_rows, calls=calls), rows.columns, results)
 
 
 def _correct_call(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -> Expr:

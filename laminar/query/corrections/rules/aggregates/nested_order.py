@@ -15,7 +15,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Project, Relation
+from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unknown
 
@@ -82,8 +82,7 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
         return rows
     catalog.faults.add(Fault.AGGREGATE)
     below, new_calls = rel.with_arguments(below, calls)
-    items = tuple((output, results.get(output, output)) for output in rows.columns)
-    return Project(replace(rows, input=below, calls=new_calls), items)
+    return rel.with_values(replace(rows, input=below, calls=new_calls), rows.columns, results)
 
 
 def order_first_lists(rows: Relation, catalog: Catalog) -> Relation:

@@ -27,7 +27,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import IDEMPOTENT, SUMS, Call, Calls, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import Aggregate, Join, Project, Relation
+from laminar.query.corrections.algebra.relations import Aggregate, Join, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.distinct_values import (
     DistinctInput,
@@ -79,7 +79,7 @@ def split_aggregates(rows: Relation, catalog: Catalog) -> Relation:
     if not rows.sets and all(_has_small_state(call, catalog) for _, call in groups.plain):
         one_pass = aggregate_in_one_pass(rows, groups.distinct, groups.plain, catalog)
         results = _call_results(groups.all_distinct + groups.plain, one_pass)
-        return _project_results(rows, one_pass, results)
+        return rel.with_values(one_pass, rows.columns, results)
     return _aggregate_separately(rows, groups, catalog)
 
 
@@ -162,14 +162,12 @@ def _aggregate_separately(aggregate: Aggregate, groups: _CallGroups, catalog: Ca
         right_keys = right.columns[: len(left_keys)]
         joined = Join("left", joined, right, ex.null_safe_equal(left_keys, right_keys))
         results |= _call_results(calls, right)
-    return _project_results(aggregate, joined, results)
+    return rel.with_values(joined, aggregate.columns, results)
 
 
 def _store_input(aggregate: Aggregate) -> Aggregate:
     """Return ``aggregate`` over a stored copy of the input columns that it uses."""
-    used_columns: set[Column] = set()
-    for expression in aggregate.expressions:
-        used_columns |= expression.columns
+    used_columns = ex.columns_in(aggregate.expressions)
     stored_columns = [column for column in aggregate.input.columns if column in used_columns]
     return aggregate.with_inputs(rel.Stored(aggregate.input, rel.passthrough_items(stored_columns)))
 
@@ -181,11 +179,3 @@ def _call_results(calls: Calls, computed: Relation) -> dict[Column, Expr]:
     for (output, call), column in zip(calls, result_columns, strict=True):
         results[output] = call.or_empty(column)
     return results
-
-
-def _project_results(
-    original: Aggregate, computed: Relation, results: dict[Column, Expr]
-) -> Project:
-    """Give ``computed`` the columns of the ``original`` aggregation."""
-    items = tuple((output, results.get(output, output)) for output in original.columns)
-    return Project(computed, items)

@@ -19,7 +19,6 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     CallOperator,
-    Project,
     Relation,
     Sort,
 )
@@ -88,12 +87,10 @@ def _canonical_if_float(value: Expr, catalog: Catalog) -> Expr:
 
 def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation:
     canonical_values = [equality_key(key, catalog) for key in aggregate.keys]
-    input_rows, canonical_columns = rel.append_columns(aggregate.input, canonical_values)
-    new_keys = dict(zip(aggregate.keys, canonical_columns, strict=True))
+    regrouped, new_keys = rel.regrouped(aggregate, canonical_values)
     if all(key is new_key for key, new_key in new_keys.items()):
         return aggregate
 
-    regrouped = rel.regrouped(aggregate, input_rows, new_keys)
     calls = list(regrouped.calls)
     results: dict[Column, Expr] = dict(new_keys)
     for key in aggregate.keys:
@@ -108,8 +105,7 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
             calls.append((member, member_call))
             is_grouped = ex.postfix("IS NOT NULL", new_keys[key])
             results[key] = ex.case(is_grouped, member) if aggregate.sets else member
-    items = tuple((output, results.get(output, output)) for output in aggregate.columns)
-    return Project(replace(regrouped, calls=tuple(calls)), items)
+    return rel.with_values(replace(regrouped, calls=tuple(calls)), aggregate.columns, results)
 
 
 def _restore_embedding(canonical_key: Expr, key: Column, catalog: Catalog) -> Expr | None:

@@ -149,16 +149,9 @@ def _unsafe_sort_keys(rows: Relation) -> tuple[Column, ...]:
 def _inherit(rows: Relation, unsafe_by_input: list[frozenset[Column]]) -> frozenset[Column]:
     """Return the columns that ``rows`` passes on, or computes, from unsafe input columns."""
     unsafe = frozenset[Column]().union(*unsafe_by_input)
-    if isinstance(rows, Project):
+    if isinstance(rows, Project | Union):
         return frozenset(output for output, value in rows.items if _visibly_uses(value, unsafe))
-    if not isinstance(rows, Union):
-        return unsafe.intersection(rows.columns)
-    outputs = set()
-    for branch in rows.branches:
-        for output, column in zip(rows.columns, branch.columns, strict=True):
-            if column in unsafe:
-                outputs.add(output)
-    return frozenset(outputs)
+    return unsafe.intersection(rows.columns)
 
 
 def _visibly_uses(value: Expr, columns: frozenset[Column]) -> bool:

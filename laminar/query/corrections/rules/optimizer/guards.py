@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr
+from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, columns_in
 from laminar.query.corrections.algebra.pruning import prune_columns
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
@@ -104,14 +104,9 @@ def _push_uses_through(rows: Relation, uses: _ConditionUses, catalog: Catalog) -
     if isinstance(rows, Sort) and rows.drops_rows:
         return _ConditionUses()
     input_uses = _ConditionUses(set(uses.tested), set(uses.risky))
-    definitions: list[tuple[Column, Expr]] = []
     if isinstance(rows, Filter | Join):
         input_uses.add_condition(rows.condition, catalog)
-    elif isinstance(rows, Project):
-        definitions += rows.items
-    elif isinstance(rows, Union):
-        for branch in rows.branches:
-            definitions += zip(rows.columns, branch.columns, strict=True)
+    definitions = rows.items if isinstance(rows, Project | Union) else ()
     for column, definition in definitions:
         if column in uses.tested:  # the definition becomes part of the pushed condition
             input_uses.add_condition(definition, catalog)
@@ -193,7 +188,7 @@ def _guard_columns(rows: Relation) -> set[Expr]:
 
 
 def _may_move_and_fail(projection: Project, guard_columns: set[Expr], catalog: Catalog) -> bool:
-    if not guard_columns or not _is_fallible(projection, catalog):
+    if not guard_columns or not any(can_fail(node, catalog) for node in projection.nodes()):
         return False
     if TRUE in guard_columns:
         return True
@@ -201,18 +196,7 @@ def _may_move_and_fail(projection: Project, guard_columns: set[Expr], catalog: C
     return any(not guard_columns.isdisjoint(lineage(column)) for column in kept_columns)
 
 
-def _is_fallible(projection: Project, catalog: Catalog) -> bool:
-    for expression in projection.expressions:
-        for node in expression.walk():
-            if can_fail(node, catalog):
-                return True
-    return False
-
-
 def _operand_columns(projection: Project) -> list[Column]:
     """Return the input columns from which ``projection`` computes something."""
-    operands: set[Column] = set()
-    for expression in projection.expressions:
-        if expression.args:
-            operands |= expression.columns
+    operands = columns_in(value for value in projection.expressions if value.args)
     return [column for column in projection.input.columns if column in operands]

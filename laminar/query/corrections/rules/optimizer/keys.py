@@ -129,13 +129,10 @@ class _KeyHider:
         for position, key in enumerate(aggregate.keys):
             if key in unsafe:
                 key_values[position] = self._hide(key, position)
-        input_rows, key_columns = rel.append_columns(aggregate.input, key_values)
-        new_keys = dict(zip(aggregate.keys, key_columns, strict=True))
-        regrouped = rel.regrouped(aggregate, input_rows, new_keys)
+        regrouped, new_keys = rel.regrouped(aggregate, key_values)
         if regrouped.columns == aggregate.columns:
             return regrouped
-        items = tuple((output, new_keys.get(output, output)) for output in aggregate.columns)
-        return Project(regrouped, items)
+        return rel.with_values(regrouped, aggregate.columns, new_keys)
 
     def _hide_call_keys(
         self, rows: CallOperator, unsafe: frozenset[Column]

@@ -31,10 +31,7 @@ def guard_totals(root: Relation, catalog: Catalog) -> Relation:
             below_conditions.update(relation.inputs)
 
     # An aggregation is identified by its columns, which it keeps when its input is rebuilt.
-    affected_outputs = set()
-    for relation in below_conditions:
-        if _is_total(relation) or _has_empty_grouping_set(relation):
-            affected_outputs.add(relation.columns)
+    affected_outputs = {rows.columns for rows in below_conditions if _has_total(rows)}
 
     def add_barrier(rows: Relation) -> Relation:
         if not isinstance(rows, Aggregate) or rows.columns not in affected_outputs:
@@ -50,9 +47,6 @@ def guard_totals(root: Relation, catalog: Catalog) -> Relation:
     return rel.transformed(root, add_barrier)
 
 
-def _is_total(rows: Relation) -> bool:
-    return isinstance(rows, Aggregate) and not rows.keys
-
-
-def _has_empty_grouping_set(rows: Relation) -> bool:
-    return isinstance(rows, Aggregate) and () in rows.sets
+def _has_total(rows: Relation) -> bool:
+    """Whether ``rows`` is a total, or an aggregation with an empty grouping set."""
+    return isinstance(rows, Aggregate) and (not rows.keys or () in rows.sets)

@@ -115,7 +115,7 @@ class _Extractor:
 
     def _extract_next(self, rows: Relation) -> Relation | None:
         # Even a branch of CASE can use a result that exists anyway.
-        for call in (node for value in rows.expressions for node in value.walk()):
+        for call in rows.nodes():
             if call.op in self._catalog.user_functions and call.columns:
                 for side, child in enumerate(rows.inputs):
                     if call.columns.issubset(child.columns) and (found := self._find(child, call)):

@@ -51,7 +51,7 @@ def compute_random_values_once(rows: Relation, catalog: Catalog) -> Relation:
     if not isinstance(rows, Project | Filter):
         return rows
     random_calls = []
-    for call, evaluations in _count_random_evaluations(rows.expressions).items():
+    for call, evaluations in _count_random_evaluations(rows).items():
         may_be_moved = isinstance(rows, Filter) and not call.args
         if evaluations > 1 or may_be_moved:
             random_calls.append(call)
@@ -65,11 +65,9 @@ def compute_random_values_once(rows: Relation, catalog: Catalog) -> Relation:
     return rel.selected(corrected.with_inputs(input_rows), rows.columns)
 
 
-def _count_random_evaluations(expressions: Iterable[Expr]) -> Counter[Expr]:
+def _count_random_evaluations(rows: Relation) -> Counter[Expr]:
     """Count the occurrences of each random call, and once more where an operator may repeat it."""
-    nodes: list[Expr] = []
-    for expression in expressions:
-        nodes.extend(expression.walk())
+    nodes = list(rows.nodes())
     evaluations = Counter(node for node in nodes if node.op == "RANDOM")
     for node in nodes:
         if node.op in REPEATING_OPERANDS:
@@ -94,7 +92,7 @@ def read_clock_once(root: Relation, catalog: Catalog) -> Relation:
         return root
     clocks = []
     for rows in rel.walk(root):
-        for node in chain.from_iterable(value.walk() for value in rows.expressions):
+        for node in rows.nodes():
             if node.op in _CLOCKS and node.op not in catalog.user_functions:
                 clocks.append(node)
     if not clocks or not find_shared_relations(root, catalog):

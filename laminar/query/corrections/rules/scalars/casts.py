@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.io.conversion.exact import is_number
-from laminar.io.nested import is_text
+from laminar.io.nested import decoded_type, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -40,9 +40,7 @@ def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
     if node.op not in (*CASTS, "ATTIMEZONE") or node.is_constant:
         return node
     source = catalog.type_of(node.args[0])
-    target = catalog.type_of(node)
-    if pat.is_dictionary(target):
-        target = target.value_type
+    target = decoded_type(catalog.type_of(node))
     if source == target or pat.is_nested(target) or pat.is_null(source):
         return node
 

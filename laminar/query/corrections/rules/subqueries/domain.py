@@ -19,11 +19,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple
-
-import pyarrow as pa
+from typing import NamedTuple
 
 from laminar.errors import QueryError
+from laminar.io.nested import is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -39,8 +38,6 @@ from laminar.query.corrections.algebra.relations import (
     Window,
 )
 from laminar.query.corrections.faults import Fault
-
-_TEXT_TYPES: Final = frozenset({pa.string(), pa.string_view(), pa.large_string()})
 
 
 class _Decorrelated(NamedTuple):
@@ -184,7 +181,7 @@ class Domain:
         if outer not in self.outer_columns or self._uses_outer_columns(inner):
             return False
         types = {self._catalog.type_of(outer), self._catalog.type_of(inner)}
-        types_are_alike = len(types) == 1 or types <= _TEXT_TYPES
+        types_are_alike = len(types) == 1 or all(map(is_text, types))
         return types_are_alike and not inner.has("RANDOM")
 
     def _push_through_join(self, join: Join) -> _Decorrelated:

@@ -9,13 +9,14 @@ import pyarrow.types as pat
 
 from laminar.errors import QueryError
 from laminar.io.conversion.exact import is_number
-from laminar.io.nested import is_text
+from laminar.io.nested import decoded_type, is_text
 from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.relations import Relation, Window
 from laminar.query.corrections.binding.calls import DEFAULT_FRAME
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.equality.canonical import is_plain_list
+from laminar.query.corrections.rules.times.units import is_time_point
 
 
 def replace_unsupported_frames(rows: Relation, catalog: Catalog) -> Relation:
@@ -52,14 +53,12 @@ def _replace_frame(call: Call, catalog: Catalog) -> Call:
 
 
 def _supports_range(key_type: pa.DataType) -> bool:
-    if pat.is_dictionary(key_type):
-        key_type = key_type.value_type
+    key_type = decoded_type(key_type)
     return (
         pat.is_null(key_type)
         or is_plain_list(key_type)
         or is_number(key_type)
         or is_text(key_type)
         or pat.is_boolean(key_type)
-        or pat.is_date(key_type)
-        or pat.is_timestamp(key_type)
+        or is_time_point(key_type)
     )

@@ -101,8 +101,7 @@ def _used_columns(root: Relation) -> set[Column]:
         values = rows.expressions
         if isinstance(rows, Project) and not rows.unnests:
             values = [value for column, value in rows.items if column in used]
-        for value in values:
-            used |= value.columns
+        used |= ex.columns_in(values)
         for subquery in rows.below[len(rows.inputs) :]:
             used.update(subquery.columns)
     return used
