@@ -256,11 +256,6 @@ def _all_files_are_chosen(inputs: Sequence[QueryInput]) -> bool:
     return all(query_input.is_whole for query_input in inputs)
 
 
-def _choose_all_files(inputs: Sequence[QueryInput]) -> None:
-    for query_input in inputs:
-        query_input.choose_all()
-
-
 def _choose_files(job: SqlJob, inputs: Sequence[QueryInput], folder: Path) -> bool:
     """Add the files that the query's scans need to ``inputs``. Returns whether any was added."""
     if _all_files_are_chosen(inputs):
@@ -286,7 +281,8 @@ def _choose_files(job: SqlJob, inputs: Sequence[QueryInput], folder: Path) -> bo
             map_scans(subtree, choose_for_scan, job.function_names)
         scan_count += len(_TABLE_SCAN.findall(physical.display_indent()))
     if scan_count != len(added_by_scan):  # a scan was not understood
-        _choose_all_files(inputs)
+        for query_input in inputs:
+            query_input.choose_all()
         return True
     return any(added_by_scan)
 

@@ -216,10 +216,7 @@ def called_functions(query: SqlJob, stage_plan: Plan | None) -> list[str]:
     names = query.function_names
     if stage_plan is None or not names:
         return names
-    encoded_operators = []
-    for node in ops.walk(stage_plan):
-        if isinstance(node, ops.Operator):
-            encoded_operators.append(node.message.encode())
+    encoded_operators = [operator.message.encode() for operator in ops.walk_operators(stage_plan)]
     called = []
     for name in names:
         if any(name.encode() in operator for operator in encoded_operators):

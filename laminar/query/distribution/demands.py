@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from laminar.query.plan import building, expressions, properties, scans
 from laminar.query.plan import operators as ops
+from laminar.query.plan.columns import projected
 from laminar.query.plan.expressions import columns_in, substitute_columns
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Expression, Operator, Plan
@@ -116,9 +117,7 @@ def _collect_demand(
         elif operator.kind is Kind.FILTER:
             condition = on_table_columns(properties.filter_condition(operator))
             conditions += expressions.conjuncts(condition)
-            projection = properties.embedded_projection(operator)
-            if projection is not None:
-                outputs = [outputs[position] for position in projection]
+            outputs = list(projected(operator, outputs))
         limit = _row_limit(operator)
         if limit is not None:
             return Demand(tuple(conditions), limit)

@@ -58,17 +58,12 @@ def mark_stored_keys(
     plan: Plan, is_partitioned: Callable[[Operator, tuple[str, ...]], bool]
 ) -> Plan:
     """Set ``stored_key`` on each exchange for whose scan and key ``is_partitioned`` is true."""
-    if isinstance(plan, Operator):
-        inputs = [mark_stored_keys(child, is_partitioned) for child in plan.inputs]
-        return plan.with_inputs(*inputs)
-    if not isinstance(plan, Exchange):
-        return plan
-    scan_and_key = scanned_key(plan)
-    if scan_and_key is not None:
+    if isinstance(plan, Exchange) and (scan_and_key := scanned_key(plan)) is not None:
         scan, key = scan_and_key
         if is_partitioned(scan, key):
             return replace(plan, stored_key=key)
-    return replace(plan, input=mark_stored_keys(plan.input, is_partitioned))
+    inputs = [mark_stored_keys(child, is_partitioned) for child in ops.inputs_of(plan)]
+    return ops.with_inputs(plan, inputs)
 
 
 def scan_by_partition(plan: Plan, key: tuple[str, ...]) -> Plan:

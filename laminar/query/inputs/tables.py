@@ -33,6 +33,7 @@ from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts, Piece, fixed_bytes
 from laminar.io.read.parquet.facts import group_ranges, metadata_of
+from laminar.io.read.parquet.footer import groups_of
 from laminar.io.read.plan import Plan, Split, estimated_bytes, runs_of
 from laminar.io.read.readers import reading
 from laminar.io.read.sources import Ranges, local_path
@@ -250,10 +251,7 @@ class Table:
     def _row_group_offsets(self, source: str) -> list[int]:
         """The offset by which DataFusion assigns each row group of a file to a byte range."""
         if source not in self._offsets:
-            metadata = self.metadata(source)
-            chunks = (
-                metadata.row_group(index).column(0) for index in range(metadata.num_row_groups)
-            )
+            chunks = (group.column(0) for group in groups_of(self.metadata(source)))
             self._offsets[source] = [
                 chunk.dictionary_page_offset
                 if chunk.has_dictionary_page

@@ -24,10 +24,10 @@ from laminar.query.plan.fields import (
     FileScanExecConf,
     JoinType,
     Kind,
-    ListUnnest,
     Schema,
     UnnestExec,
 )
+from laminar.query.plan.join_types import EXISTENCE_SIDE
 from laminar.query.plan.literals import OTHER_TYPE, decode_type
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan
 from laminar.query.plan.protobuf import Message
@@ -37,10 +37,6 @@ T = TypeVar("T")
 EXPRESSION_BYTES_MAX: Final = 4096
 """A trace ends beyond this size, because each projection can double an expression."""
 
-_ONLY_EMITTED_SIDE: Final = {
-    **dict.fromkeys((JoinType.LEFT_SEMI, JoinType.LEFT_ANTI, JoinType.LEFT_MARK), BUILD_SIDE),
-    **dict.fromkeys((JoinType.RIGHT_SEMI, JoinType.RIGHT_ANTI, JoinType.RIGHT_MARK), PROBE_SIDE),
-}
 _NULL_EXTENDED_SIDES: Final = {
     JoinType.LEFT: (PROBE_SIDE,),
     JoinType.RIGHT: (BUILD_SIDE,),
@@ -81,7 +77,7 @@ def output_columns(plan: Plan) -> Sequence[OutputColumn] | None:
         return None if probe is None else join_outputs(plan, first, probe, mark)
     if plan.kind is Kind.WINDOW:
         return [*first, *(OutputColumn(name, OTHER_TYPE) for name in properties.window_names(plan))]
-    return _projected(plan, first)
+    return projected(plan, first)
 
 
 def output_types(plan: Plan) -> list[pa.DataType]:
@@ -97,11 +93,11 @@ def file_columns(scan: Operator) -> Sequence[OutputColumn]:
 def join_outputs(join: Operator, build: Sequence[T], probe: Sequence[T], mark: T) -> Sequence[T]:
     """Arrange facts about the columns of a join's inputs in the order of its output."""
     join_type = properties.join_type(join)
-    if join_type not in _ONLY_EMITTED_SIDE:
-        return _projected(join, [*build, *probe])
-    emitted = (build, probe)[_ONLY_EMITTED_SIDE[join_type]]
+    if join_type not in EXISTENCE_SIDE:
+        return projected(join, [*build, *probe])
+    emitted = probe if EXISTENCE_SIDE[join_type] == BUILD_SIDE else build
     has_mark = join_type in (JoinType.LEFT_MARK, JoinType.RIGHT_MARK)
-    return _projected(join, [*emitted, mark] if has_mark else emitted)
+    return projected(join, [*emitted, mark] if has_mark else emitted)
 
 
 def trace(
@@ -166,13 +162,9 @@ def _passed_columns(operator: Operator, input_index: int) -> Sequence[Expression
         keys = properties.window_partition_keys(operator)
         return [reference if reference in keys else UNKNOWN for reference in references]
     if operator.kind is Kind.UNNEST:
-        lists = operator.message.messages(UnnestExec.LIST_TYPE_COLUMNS)
-        positions = [unnested.integer(ListUnnest.INDEX_IN_INPUT_SCHEMA) for unnested in lists]
         # The columns after an unnested one may have moved.
-        return references[
-            : min(positions + operator.message.packed(UnnestExec.STRUCT_TYPE_COLUMNS))
-        ]
-    return _projected(operator, references)
+        return references[: min(properties.unnested_positions(operator))]
+    return projected(operator, references)
 
 
 def _join_sources(join: Operator, side: int, *, to_partners: bool) -> Sequence[Expression]:
@@ -210,7 +202,8 @@ def _references(plan: Plan) -> list[Expression] | None:
     return [expressions.column(column.name, position) for position, column in enumerate(columns)]
 
 
-def _projected(operator: Operator, columns: Sequence[T]) -> Sequence[T]:
+def projected(operator: Operator, columns: Sequence[T]) -> Sequence[T]:
+    """Arrange facts about the input columns of a filter or a join as it emits the columns."""
     positions = properties.embedded_projection(operator)
     return columns if positions is None else [columns[position] for position in positions]
 

@@ -25,6 +25,7 @@ from laminar.query.plan.fields import (
     JoinOn,
     JoinType,
     Kind,
+    ListUnnest,
     LocalLimitExec,
     MaybeFilter,
     NestedLoopJoinExec,
@@ -36,6 +37,7 @@ from laminar.query.plan.fields import (
     SortExec,
     SortExpr,
     SortPreservingMergeExec,
+    UnnestExec,
     WindowAggExec,
     WindowExpr,
 )
@@ -242,14 +244,10 @@ def named_outputs(operator: Operator) -> list[tuple[str, Expression]]:
     For a plain aggregation these are the group keys, which are its first columns. For any
     other operator the result is empty.
     """
-    message = operator.message
-    if operator.kind is Kind.PROJECTION:
-        names = message.repeated(ProjectionExec.EXPR_NAME)
-        values = message.repeated(ProjectionExec.EXPR)
-    elif is_plain_aggregation(operator):
-        return group_keys(operator)
-    else:
-        return []
+    if operator.kind is not Kind.PROJECTION:
+        return group_keys(operator) if is_plain_aggregation(operator) else []
+    names = operator.message.repeated(ProjectionExec.EXPR_NAME)
+    values = operator.message.repeated(ProjectionExec.EXPR)
     return [(name.decode(), value) for name, value in zip(names, values, strict=True)]
 
 
@@ -266,6 +264,13 @@ def embedded_projection(operator: Operator) -> list[int] | None:
 def filter_condition(operator: Operator) -> Expression:
     """Return the predicate of a filter."""
     return operator.message.repeated(FilterExec.EXPR)[0]
+
+
+def unnested_positions(unnest: Operator) -> set[int]:
+    """The input columns that ``unnest`` expands. It repeats all others."""
+    lists = unnest.message.messages(UnnestExec.LIST_TYPE_COLUMNS)
+    positions = {unnested.integer(ListUnnest.INDEX_IN_INPUT_SCHEMA) for unnested in lists}
+    return positions.union(unnest.message.packed(UnnestExec.STRUCT_TYPE_COLUMNS))
 
 
 # -- joins ---------------------------------------------------------------------------------------

@@ -15,7 +15,7 @@ from laminar.query.plan import columns, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import columns_in
 from laminar.query.plan.fallibility import type_of
-from laminar.query.plan.fields import Kind, ListUnnest, UnnestExec
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.join_types import EXISTENCE_SIDE
 from laminar.query.plan.literals import OTHER_TYPE
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan
@@ -44,13 +44,6 @@ def repeated_columns(
     if among and may_repeat(plan):
         tracer.origins(plan)
     return tracer.repeated
-
-
-def unnested_positions(unnest: Operator) -> set[int]:
-    """The input columns that ``unnest`` expands. It repeats all others."""
-    lists = unnest.message.messages(UnnestExec.LIST_TYPE_COLUMNS)
-    positions = {unnested.integer(ListUnnest.INDEX_IN_INPUT_SCHEMA) for unnested in lists}
-    return positions.union(unnest.message.packed(UnnestExec.STRUCT_TYPE_COLUMNS))
 
 
 def may_be_wide(data_type: pa.DataType) -> bool:
@@ -90,7 +83,7 @@ class _Tracer:
             return self._joined(plan, inputs)
         first = inputs[0]
         if plan.kind is Kind.UNNEST:
-            copied = set(range(len(first))) - unnested_positions(plan)
+            copied = set(range(len(first))) - properties.unnested_positions(plan)
             self.repeated.update(*(first[position] for position in copied))
         elif plan.kind is Kind.SCALAR_SUBQUERIES:
             self.repeated.update(*(origin for subquery in inputs[1:] for origin in subquery))
@@ -98,8 +91,7 @@ class _Tracer:
             if not all(name.startswith(_RANKS) for name in properties.window_names(plan)):
                 self.repeated.update(*first)
         elif len(inputs) == 1 and plan.kind is not Kind.AGGREGATE:
-            positions = properties.embedded_projection(plan)
-            return first if positions is None else [first[position] for position in positions]
+            return columns.projected(plan, first)
         if (outputs := columns.output_columns(plan)) is None:
             return None
         any_origin = _NO_ORIGIN.union(*(origin for origins in inputs for origin in origins))

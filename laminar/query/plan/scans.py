@@ -9,7 +9,7 @@ A file scan has one *file group* for each of its partitions::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -309,19 +309,13 @@ def slice_partitions(scan: Operator, runs: Iterable[range]) -> list[Operator]:
     return slices
 
 
-def map_files(scan: Operator, change: Callable[[Message], Message]) -> Operator:
-    """Return ``scan`` with ``change`` applied to each ``PartitionedFile``."""
-    groups = (map(change, group) for group in _decode_groups(scan))
-    return _replace_groups(scan, groups)
-
-
 def with_prefix(scan: Operator, prefix: str) -> Operator:
     """Return ``scan`` with ``prefix`` prepended to the path of each file."""
 
     def add_prefix(file: Message) -> Message:
         return file.replace(PartitionedFile.PATH, prefix + _path_of(file))
 
-    return map_files(scan, add_prefix)
+    return _replace_groups(scan, (map(add_prefix, group) for group in _decode_groups(scan)))
 
 
 def _path_of(file: Message) -> str:

@@ -23,8 +23,8 @@ from laminar.query.plan import building, columns
 from laminar.query.plan.expressions import cast, identity_projection
 from laminar.query.plan.fields import Field, Kind, Schema, UnnestExec
 from laminar.query.plan.operators import Expression, Operator, Plan
+from laminar.query.plan.properties import unnested_positions
 from laminar.query.plan.protobuf import Message
-from laminar.query.plan.repeats import unnested_positions
 
 
 def with_views(plan: Plan, engine: Engine) -> Plan:

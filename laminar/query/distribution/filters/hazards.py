@@ -10,7 +10,7 @@ from __future__ import annotations
 from laminar.query.plan import columns, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fallibility import can_fail
-from laminar.query.plan.fields import AggregateExec, AggregateMode, Kind
+from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator, Plan
 
 
@@ -31,8 +31,7 @@ def may_fail(plan: Plan) -> bool:
         keys = plan.keys if isinstance(plan, Exchange) else ()
         return any(can_fail(key, plan.schema.types) for key in keys)
     if plan.kind is Kind.AGGREGATE:
-        mode = plan.message.integer(AggregateExec.MODE)
-        return mode not in (AggregateMode.FINAL, AggregateMode.FINAL_PARTITIONED)
+        return not properties.is_final(plan)
     if plan.kind in ops.JOINS:
         return properties.join_condition(plan) is not None or _has_fallible_keys(plan)
     if plan.kind is Kind.PROJECTION:
