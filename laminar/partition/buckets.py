@@ -17,7 +17,13 @@ import pyarrow.types as pat
 
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.gather import buffer_of, decoded, gather, value_type
-from laminar.partition.hashing import NANOSECONDS_PER_UNIT, VNodes, null_mask, raw_values
+from laminar.partition.hashing import (
+    NANOSECONDS_PER_UNIT,
+    VNodes,
+    holds_bytes,
+    null_mask,
+    raw_values,
+)
 from laminar.partition.murmur3 import Words, hash_bytes, hash_bytes_spark, hash_int, hash_long
 
 SPARK_SEED: Final = 42
@@ -25,14 +31,6 @@ DECIMAL_DIGITS_MAX: Final = 38
 
 _LONG_DIGITS: Final = 18
 _DAY_MS: Final = 86_400_000
-_BYTES: Final = (
-    pa.string(),
-    pa.large_string(),
-    pa.string_view(),
-    pa.binary(),
-    pa.large_binary(),
-    pa.binary_view(),
-)
 
 
 def spark_hashes(columns: Sequence[pa.Array[Any]]) -> npt.NDArray[np.int32]:
@@ -61,7 +59,7 @@ def iceberg_buckets(column: pa.Array[Any], buckets: int) -> VNodes:
         return zeros
     if pat.is_decimal(array.type):
         hashes = hash_bytes(_shortest_bytes(array))
-    elif _is_bytes(array.type):
+    elif holds_bytes(array.type):
         hashes = hash_bytes(array.cast(pa.large_binary()))
     else:
         hashes = hash_long(_integers(array), zeros)
@@ -91,7 +89,7 @@ def _check(engine: str, allows: Callable[[Any], bool], kind: pa.DataType, name: 
 def _iceberg_allows(kind: Any) -> bool:
     if pat.is_decimal(kind):
         return bool(0 <= kind.scale <= kind.precision <= DECIMAL_DIGITS_MAX)
-    families = (pat.is_integer, pat.is_date, pat.is_time, pat.is_timestamp, _is_bytes)
+    families = (pat.is_integer, pat.is_date, pat.is_time, pat.is_timestamp, holds_bytes)
     return kind != pa.uint64() and any(matches(kind) for matches in families)
 
 
@@ -104,16 +102,12 @@ def _spark_allows(kind: Any) -> bool:
     return _iceberg_allows(kind) or kind in others or pat.is_duration(kind)
 
 
-def _is_bytes(kind: Any) -> bool:
-    return kind in _BYTES or pat.is_fixed_size_binary(kind)
-
-
 def _decoded(array: Any) -> Any:
     if isinstance(array.type, pa.BaseExtensionType):
         return _decoded(array.storage)
     if pat.is_dictionary(array.type):
         values = _decoded(array.dictionary)
-        if _is_bytes(values.type):  # views have no take kernel
+        if holds_bytes(values.type):  # views have no take kernel
             values = values.cast(pa.large_binary())
         return values.take(array.indices)
     if pat.is_run_end_encoded(array.type):
@@ -185,7 +179,7 @@ def _spark_values(array: Any, seeds: Words) -> Words:
         return seeds
     if kind.num_fields:
         return _spark_list(array, seeds)
-    if _is_bytes(kind):
+    if holds_bytes(kind):
         return hash_bytes_spark(array.cast(pa.large_binary()), seeds)
     if kind == pa.uint64():
         return _spark_values(array.cast(pa.decimal128(20, 0)), seeds)

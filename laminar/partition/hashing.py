@@ -63,6 +63,10 @@ _PRIME: Final = 2**61 - 1
 _PRIME_U64: Final = np.uint64(_PRIME)
 _INT64_DIGITS: Final = 18  # up to this precision, a decimal fits its lowest 64-bit word
 
+_TEXT_TYPES: Final = (pa.string(), pa.large_string(), pa.string_view())
+_BINARY_TYPES: Final = (pa.binary(), pa.large_binary(), pa.binary_view(), pa.binary(1))
+_BYTES_IDS: Final = frozenset(kind.id for kind in (*_TEXT_TYPES, *_BINARY_TYPES))
+
 
 def hash_columns(columns: Sequence[pa.Array[Any]]) -> Hashes:
     """Hash each row of one or more key columns of equal length ``n``: ``uint64[n]``.
@@ -163,6 +167,11 @@ def raw_values(array: pa.Array[Any], dtype: npt.DTypeLike, width: int = 1) -> np
 def null_mask(array: pa.Array[Any]) -> npt.NDArray[np.bool_]:
     """The nulls of an array that has a validity bitmap: ``bool[len(array)]``."""
     return ~unpack_bits(array.buffers()[0], array.offset, len(array))
+
+
+def holds_bytes(kind: pa.DataType) -> bool:
+    """Whether ``kind`` is any type of text or bytes, of variable or fixed length."""
+    return kind.id in _BYTES_IDS
 
 
 def _hash_null(array: pa.Array[Any]) -> Hashes:
@@ -367,9 +376,7 @@ _Hasher: TypeAlias = Callable[[Any], Hashes]
 _CONTRACT: Final[tuple[tuple[Callable[[pa.DataType], bool], _Hasher], ...]] = (
     (pat.is_signed_integer, _hash_signed),
     (pat.is_unsigned_integer, _hash_unsigned),
-    (pat.is_string, _hash_bytes),
-    (pat.is_large_string, _hash_bytes),
-    (pat.is_string_view, _hash_bytes),
+    (holds_bytes, _hash_bytes),
     (pat.is_dictionary, _hash_dictionary),
     (pat.is_timestamp, partial(_hash_time, _INSTANT)),
     (pat.is_date32, _hash_date32),
@@ -379,10 +386,6 @@ _CONTRACT: Final[tuple[tuple[Callable[[pa.DataType], bool], _Hasher], ...]] = (
     (pat.is_boolean, _hash_boolean),
     (pat.is_time, partial(_hash_time, _TIME_OF_DAY)),
     (pat.is_duration, partial(_hash_time, _DURATION)),
-    (pat.is_binary, _hash_bytes),
-    (pat.is_large_binary, _hash_bytes),
-    (pat.is_fixed_size_binary, _hash_bytes),
-    (pat.is_binary_view, _hash_bytes),
     (pat.is_null, _hash_null),
     (pat.is_run_end_encoded, _hash_run_end_encoded),
     (pat.is_struct, _hash_struct),
