@@ -12,20 +12,28 @@ from laminar.query.plan.protobuf import Message
 
 
 def corrected_leaf(leaf: Operator) -> Operator:
+    """Return a correct form of an operator without inputs.
+
+    Raises :class:`NotDistributableError` if there is none.
+    """
+    if leaf.kind is Kind.GENERATE_SERIES:
+        return _restore_empty_projection(leaf)
+    return leaf
+
+
+def _restore_empty_projection(series: Operator) -> Operator:
     """Correct a series whose rows are only counted, and whose projection serialization loses.
 
-    Other leaves stay as they are, and a series of times raises :class:`NotDistributableError`::
+    ::
 
         GenerateSeries(no columns)   ->   Projection(no columns)
                                             GenerateSeries(value)
     """
-    if leaf.kind is not Kind.GENERATE_SERIES:
-        return leaf
-    if leaf.message.message(GenerateSeries.SCHEMA).has(Schema.COLUMNS):
-        return leaf
-    if not leaf.message.has(GenerateSeries.INT64_ARGS):
+    if series.message.message(GenerateSeries.SCHEMA).has(Schema.COLUMNS):
+        return series
+    if not series.message.has(GenerateSeries.INT64_ARGS):
         raise NotDistributableError("a series of times whose values are not used")
     int64_field = Message.of((Field.ARROW_TYPE, Message.of((ArrowType.INT64, b""))))
     schema = scans.schema_of([("value", int64_field)])
-    message = leaf.message.replace(GenerateSeries.SCHEMA, schema)
-    return project(replace(leaf, message=message), ())
+    message = series.message.replace(GenerateSeries.SCHEMA, schema)
+    return project(replace(series, message=message), ())

@@ -314,9 +314,7 @@ def selected(rows: Relation, columns: Sequence[Column]) -> Relation:
     return Project(rows, passthrough_items(columns))
 
 
-def with_values(
-    rows: Relation, columns: Iterable[Column], values: Mapping[Column, Expr]
-) -> Project:
+def projected(rows: Relation, columns: Iterable[Column], values: Mapping[Column, Expr]) -> Project:
     """Project ``rows`` to ``columns``. Those in ``values`` are computed, and the others passed."""
     return Project(rows, tuple((column, values.get(column, column)) for column in columns))
 
@@ -423,11 +421,6 @@ def resorted(rows: Sort, values: Iterable[Expr]) -> Relation:
     return selected(sort, rows.columns)
 
 
-def distinct(rows: Relation) -> Aggregate:
-    """Remove duplicate rows, by grouping on all columns."""
-    return Aggregate(rows, calls=(), keys=rows.columns)
-
-
 def append_row_number(
     rows: Relation, partition: Iterable[Expr], order: Iterable[Key] = ()
 ) -> tuple[Relation, Column]:
@@ -444,9 +437,8 @@ def union(branches: Sequence[Relation]) -> Union:
     branch_columns = [branch.columns for branch in branches]
     outputs = []
     for columns in zip(*branch_columns, strict=True):
-        # This is not SQL: from it, the catalog infers the common type of the branches.
-        origin = Expr("UNION", f"union({ex.holes(columns)})", columns)
-        outputs.append(Column(columns[0].name, origin))
+        # The call is not SQL: from it, the catalog infers the common type of the branches.
+        outputs.append(Column(columns[0].name, ex.call("UNION", *columns)))
     return Union(tuple(branches), tuple(outputs))
 
 

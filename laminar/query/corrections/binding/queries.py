@@ -244,7 +244,7 @@ def _bind_set_operation(operation: Node, scope: Scope) -> BoundRelation:
     if operation["op"] == "Union":
         result = rel.union(_with_common_types(relations, scope.catalog))
         if not is_all:
-            result = rel.distinct(result)
+            result = _distinct(result)
     else:
         left, right = relations
         result = _intersect_or_except(operation["op"], left, right, scope, is_all=is_all)
@@ -259,6 +259,11 @@ def _with_common_types(branches: list[Relation], catalog: Catalog) -> list[Relat
     if converted == by_column:
         return branches
     return list(map(rel.renamed, branches, zip(*converted, strict=True)))
+
+
+def _distinct(rows: Relation) -> Relation:
+    """Remove duplicate rows, by grouping on all columns."""
+    return rel.Aggregate(rows, calls=(), keys=rows.columns)
 
 
 def _set_operands(operation: Node) -> list[Node]:
@@ -306,7 +311,7 @@ def _intersect_or_except(
     """
     result_columns = left.columns
     if not is_all:
-        left = rel.distinct(left)
+        left = _distinct(left)
     # The result keeps its values, but duplicates are counted as they are compared.
     left_keys, right_keys = map(list, comparable_rows(left.columns, right.columns, scope.catalog))
     if is_all:

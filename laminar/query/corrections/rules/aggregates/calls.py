@@ -50,7 +50,7 @@ def correct_calls(rows: Relation, catalog: Catalog) -> Relation:
 
     needed_calls = [(column, call) for call, column in column_by_call.items()]
     input_rows, calls = rel.with_arguments(rows.input, needed_calls)
-    return rel.with_values(replace(rows, input=input_rows, calls=calls), rows.columns, results)
+    return rel.projected(replace(rows, input=input_rows, calls=calls), rows.columns, results)
 
 
 def _correct_call(call: Call, is_grouped: bool, compute: Compute, catalog: Catalog) -> Expr:

@@ -82,7 +82,7 @@ def _check_aggregation(rows: Relation, catalog: Catalog) -> Relation:
         replace(rows, input=below, calls=new_calls), [fail_if(may_overflow, LARGE_SUMS, ex.TRUE)]
     )
     results = {output: ex.case(fits, value) for output, value in sums.items()}
-    return rel.with_values(checked, rows.columns, results)
+    return rel.projected(checked, rows.columns, results)
 
 
 def _bounded_summands(rows: Aggregate, below: Project, catalog: Catalog) -> dict[Column, Expr]:

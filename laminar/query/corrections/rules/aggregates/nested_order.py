@@ -82,7 +82,7 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
         return rows
     catalog.faults.add(Fault.AGGREGATE)
     below, new_calls = rel.with_arguments(below, calls)
-    return rel.with_values(replace(rows, input=below, calls=new_calls), rows.columns, results)
+    return rel.projected(replace(rows, input=below, calls=new_calls), rows.columns, results)
 
 
 def order_first_lists(rows: Relation, catalog: Catalog) -> Relation:

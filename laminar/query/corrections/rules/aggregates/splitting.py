@@ -79,7 +79,7 @@ def split_aggregates(rows: Relation, catalog: Catalog) -> Relation:
     if not rows.sets and all(_has_small_state(call, catalog) for _, call in groups.plain):
         one_pass = aggregate_in_one_pass(rows, groups.distinct, groups.plain, catalog)
         results = _call_results(groups.all_distinct + groups.plain, one_pass)
-        return rel.with_values(one_pass, rows.columns, results)
+        return rel.projected(one_pass, rows.columns, results)
     return _aggregate_separately(rows, groups, catalog)
 
 
@@ -162,7 +162,7 @@ def _aggregate_separately(aggregate: Aggregate, groups: _CallGroups, catalog: Ca
         right_keys = right.columns[: len(left_keys)]
         joined = Join("left", joined, right, ex.null_safe_equal(left_keys, right_keys))
         results |= _call_results(calls, right)
-    return rel.with_values(joined, aggregate.columns, results)
+    return rel.projected(joined, aggregate.columns, results)
 
 
 def _store_input(aggregate: Aggregate) -> Aggregate:

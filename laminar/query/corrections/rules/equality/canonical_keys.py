@@ -105,7 +105,7 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
             calls.append((member, member_call))
             is_grouped = ex.postfix("IS NOT NULL", new_keys[key])
             results[key] = ex.case(is_grouped, member) if aggregate.sets else member
-    return rel.with_values(replace(regrouped, calls=tuple(calls)), aggregate.columns, results)
+    return rel.projected(replace(regrouped, calls=tuple(calls)), aggregate.columns, results)
 
 
 def _restore_embedding(canonical_key: Expr, key: Column, catalog: Catalog) -> Expr | None:

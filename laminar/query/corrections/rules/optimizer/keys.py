@@ -132,7 +132,7 @@ class _KeyHider:
         regrouped, new_keys = rel.regrouped(aggregate, key_values)
         if regrouped.columns == aggregate.columns:
             return regrouped
-        return rel.with_values(regrouped, aggregate.columns, new_keys)
+        return rel.projected(regrouped, aggregate.columns, new_keys)
 
     def _hide_call_keys(
         self, rows: CallOperator, unsafe: frozenset[Column]

@@ -7,7 +7,7 @@ convert: ``UNION`` for a column of a union, a comparison for ``IN (SELECT …)``
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TypeAlias
 
@@ -64,18 +64,15 @@ def _correct_subquery(node: Subquery, correct: Change) -> Expr:
 
 def _correct_union(union: Union, correct: Change, catalog: Catalog) -> Relation:
     by_column = list(zip(*(branch.columns for branch in union.branches), strict=True))
-    corrected = [correct(_union_of(columns)).args for columns in by_column]
+    corrected = [correct(ex.call("UNION", *columns)).args for columns in by_column]
     if corrected == by_column:
         return union
     branches = list(map(rel.renamed, union.branches, zip(*corrected, strict=True)))
     if union.work_table is None:
         for index, output in enumerate(union.outputs):
-            catalog.redefine(output, _union_of([branch.columns[index] for branch in branches]))
+            columns = [branch.columns[index] for branch in branches]
+            catalog.redefine(output, ex.call("UNION", *columns))
     return union.with_inputs(*branches)
-
-
-def _union_of(columns: Sequence[Expr]) -> Expr:
-    return Expr("UNION", f"union({ex.holes(columns)})", columns)
 
 
 def _correct_calls(rows: CallOperator, correct: Change, catalog: Catalog) -> Relation:
