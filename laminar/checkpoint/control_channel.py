@@ -147,6 +147,8 @@ class ControlChannel:
 
     async def _send_reports(self) -> None:
         """Send the report on each change, and retransmit it periodically."""
+        # The first reports are lost if the coordinator starts later, so they are repeated sooner.
+        interval_s = self._config.repeat_s / 32
         while True:
             now = anyio.current_time()
             leader = self._election.leader(now)
@@ -173,7 +175,8 @@ class ControlChannel:
                         if peer != leader:
                             self._send(peer, summary)
                 if again:
-                    self._repeat_at = now + self._config.repeat_s
+                    self._repeat_at = now + interval_s
+                    interval_s = min(2 * interval_s, self._config.repeat_s)
             until = min(
                 self._repeat_at if self._status is not None else inf, self._election.wake_at
             )
