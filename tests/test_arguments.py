@@ -321,7 +321,6 @@ def test_an_unknown_keyword_gets_advice(name, keyword, advice):
         ("laminar.run_shuffle", {"sort_by": None}, "sort_by must be text or a list"),
         ("laminar.run_shuffle", {"sort_by": [1]}, "sort_by must be text or a list"),
         ("laminar.sql", {"where": {"t": 1}}, "where must be text or a mapping"),
-        ("laminar.sql", {"query": "select * from u"}, "not found; .* its inputs$"),
         ("laminar.run_shuffle", {"data": {"k": [1]}}, r"pyarrow.table\(columns\)"),
         ("laminar.run_shuffle", {"data": [{"k": 1}]}, r"from_pylist\(rows\)"),
         ("laminar.map_batches", {"data": {"k": [1]}}, r"pyarrow.table\(columns\)"),
@@ -335,6 +334,11 @@ def test_a_common_mistake_is_explained(name, changes, message, started):
     with pytest.raises(laminar.LaminarError, match=message):
         call(name, **changes)
     assert not started
+
+
+def test_an_unknown_table_points_to_the_inputs():
+    with pytest.raises(laminar.QueryError, match=r"not found; .* its inputs$"):
+        call("laminar.sql", query="select * from u", out=None, explain=True)
 
 
 def test_the_error_of_a_callback_is_not_blamed_on_an_argument():

@@ -38,7 +38,7 @@ HEAVY = ("aiohttp", "httpx2", "pandas", "polars", "trio")
 
 IMPORT_A_WORKER = f"""
 import sys
-import laminar.flow
+import laminar.flow.runtime.worker
 import laminar.repartition.worker.process
 print([name for name in {HEAVY} if name in sys.modules])
 """
@@ -62,14 +62,3 @@ def test_a_sql_worker_imports_no_planner() -> None:
     modules = set(run.stdout.split())
     assert "laminar.query.worker.feeds" in modules
     assert not modules & {"laminar.query.compiling", "laminar.batch.planner.planning"}
-
-
-@pytest.mark.slow
-def test_the_driver_of_a_function_imports_neither_a_node_nor_a_planner() -> None:
-    """Its workers start only after these imports."""
-    code = "import sys; from laminar import map_partitions; print(*sys.modules)"
-    run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    modules = set(run.stdout.split())
-    assert "laminar.batch.driver.pool" in modules
-    unused = {"laminar.shuffle.sender", "laminar.query.planning", "laminar.batch.planner.planning"}
-    assert not modules & unused

@@ -25,7 +25,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, is_dataclass
 from enum import EnumType
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
 
 from msgspec import Struct
 
@@ -39,8 +39,10 @@ from laminar.batch.summary import WorkerProgress
 from laminar.batch.worker.user_code import UserCode
 from laminar.hosting.pipes import encode_frame, read_frame
 from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.shuffle.stored.client import StoreFolder
 from laminar.support.task_times import TaskTimes
+
+if TYPE_CHECKING:
+    from laminar.shuffle.stored.client import StoreFolder
 
 EXIT_COMMAND: Final = encode_frame(b"")
 """Makes a worker exit after the commands that were queued before."""

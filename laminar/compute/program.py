@@ -60,6 +60,11 @@ class FunctionProgram:
         table = open_table(spec.target)
         return cls(spec.for_table(table.writing if table else None), function, **options)
 
+    @property
+    def may_be_small(self) -> bool:
+        """The size of the input does not tell how long the function takes."""
+        return False
+
     def settings(self, destination: Destination) -> JobSettings:
         """Rows spill beside a local output, whose disk has room for data of that size."""
         place = destination.place

@@ -34,7 +34,7 @@ from laminar.io.nested import leaf_count
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.partition.hash_names import HashName
-from laminar.shuffle.retained.options import WriteHints
+from laminar.shuffle.retained.write_hints import WriteHints
 from laminar.storage.cloud.names import is_remote
 from laminar.storage.cloud.retries import mark_reached
 from laminar.support.task_clock import in_phase

@@ -7,6 +7,7 @@ package validates a call's arguments and prepares its inputs. ``laminar.query`` 
 The modules, from the API down::
 
     functions         ``laminar.sql`` and the two functions: a context for one call
+    single_call       runs such a call, and starts its first worker early
     context           ``laminar.Context``: the public methods, and the context's lifetime
     function_methods  the methods of a context that call a function
     keywords          the types and documentation of all keyword arguments

@@ -38,6 +38,7 @@ from laminar.context.call import Call
 from laminar.context.function_methods import FunctionMethods
 from laminar.context.state import ContextState
 from laminar.errors import ClosedError, ConfigError, JobCancelledError
+from laminar.hosting.local import LocalHost
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
@@ -372,6 +373,16 @@ class Context(FunctionMethods):
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise inherited_error("context")
+
+
+class SingleCallContext(Context):
+    """The context of ``laminar.sql`` or a map. Its workers start after the call is validated."""
+
+    _is_persistent = False
+
+    def __init__(self, host: LocalHost | None, worker_keywords: Mapping[str, Any]) -> None:
+        super().__init__(**worker_keywords)
+        self._state.job_runner.pools.local_host = host
 
 
 def _optional_data(inputs: Mapping[str, Data] | None) -> dict[str, Data]:

@@ -3,20 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Literal, TypeVar, Unpack, overload
-
-import pyarrow as pa
+from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
 
 from laminar.batch.request.inputs import Data, checked_data
 from laminar.batch.request.keywords import accepts_options
-from laminar.batch.request.options import (
-    Columns,
-    Name,
-    PerInput,
-)
+from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.request.worker_options import WorkerKeywords
 from laminar.batch.summary import Summary
-from laminar.context.context import Context
 from laminar.context.keywords import (
     INPUTS_REMEDY,
     SHARED_GROUPS,
@@ -28,23 +21,15 @@ from laminar.context.keywords import (
     QueryKeywords,
     SqlKeywords,
 )
+from laminar.context.single_call import single_call
+from laminar.support.lazy_exports import LazyModule
 
-_T = TypeVar("_T")
+if TYPE_CHECKING:
+    import pyarrow as pa
+else:
+    pa = LazyModule("pyarrow")  # for typing.get_type_hints
 
 _INTO_REMEDY: Final = "into names a table of a laminar.Context"
-
-
-class _SingleCallContext(Context):
-    """A context whose workers start after its call is validated, and import only what it needs."""
-
-    _is_persistent = False
-
-
-def _single_call(method: Callable[..., _T], *arguments: object, **options: Any) -> _T:
-    """Call ``method`` on a new context, which gets the worker options."""
-    names = options.keys() & WorkerKeywords.__annotations__.keys()
-    with _SingleCallContext(**{name: options.pop(name) for name in names}) as context:
-        return method(context, *arguments, **options)
 
 
 @overload
@@ -122,7 +107,7 @@ def sql(
     Requires the ``sql`` extra. For several queries, use a :class:`~laminar.Context`, which starts
     the workers once and keeps tables.
     """
-    return _single_call(Context.sql, query, inputs, explain=explain, **options)
+    return single_call("sql", query, inputs, explain=explain, **options)  # type: ignore[no-any-return]
 
 
 @overload
@@ -191,7 +176,7 @@ def map_partitions(
     function fails, or another :class:`~laminar.errors.LaminarError`. A job that fails
     publishes nothing.
     """
-    return _single_call(Context.map_partitions, function, checked_data(inputs), by=by, **options)
+    return single_call("map_partitions", function, checked_data(inputs), by=by, **options)  # type: ignore[no-any-return]
 
 
 @overload
@@ -247,4 +232,4 @@ def map_batches(
     The results keep the order of the input, and the names of their files sort in that order.
     Workers, return values and errors are as for :func:`laminar.map_partitions`.
     """
-    return _single_call(Context.map_batches, function, data, **options)
+    return single_call("map_batches", function, data, **options)  # type: ignore[no-any-return]

@@ -17,9 +17,8 @@ from laminar.batch.request.keywords import (
     TargetKeywords,
     WriteKeywords,
 )
-from laminar.batch.request.options import Columns
+from laminar.batch.request.options import Columns, Parameters
 from laminar.batch.request.worker_options import WorkerKeywords
-from laminar.query.script import Parameters
 
 SINGLE_INPUT_GROUPS: Final = (
     TargetKeywords,

@@ -16,7 +16,7 @@ import pyarrow as pa
 from laminar.batch.output.results import no_result, read_result
 from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.inputs import STREAM, Data, with_options
-from laminar.batch.request.options import Name
+from laminar.batch.request.options import Name, Parameters
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
 from laminar.context.call import Call
@@ -26,7 +26,7 @@ from laminar.context.statement_runner import StatementRunner
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.job import SqlJob
-from laminar.query.script import Parameters, Session
+from laminar.query.script import Session
 from laminar.query.statements import Statement, checked_statements, strip_explain
 
 

@@ -53,6 +53,8 @@ class WorkerPools:
         self._worker_sets: dict[Sizing, _WorkerSet] = {}
         self._thread_cleanup = ExitStack()
         self._thread: LoopThread | None = None
+        self.local_host: LocalHost | None = None
+        """The host for the workers of a single call, if it has preloaded the first."""
         self.caller = Caller()
         """The caller of the running call; between calls, a placeholder."""
 
@@ -83,7 +85,8 @@ class WorkerPools:
             worker_set.cleanup.callback(cluster.close)
         else:
             size = sizing.on_this_machine()
-            worker_set = _WorkerSet(size, LocalHost(size.workers, self._options.network))
+            host = self.local_host or LocalHost(size.workers, self._options.network)
+            worker_set = _WorkerSet(size, host)
         self._worker_sets[sizing] = worker_set
         return worker_set.size
 

@@ -34,6 +34,9 @@ Duration: TypeAlias = timedelta | float
 DURATION_MAX_S: Final = 10**12
 """Longer durations, such as ``timedelta.max``, are capped so that sums of times fit 64 bits."""
 
+DEFAULT_NAME: Final = "job"
+"""Distinct jobs may share this name, so the location of their stores tells them apart."""
+
 _ORDER: Final = "#order"
 
 

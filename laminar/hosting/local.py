@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -82,16 +82,14 @@ class LocalHost:
         return ChildProcess(name, await start(module, arguments, self.network))
 
     @contextmanager
-    def preloading(
-        self, module: str, arguments: Sequence[str] = (), count: int = 1
-    ) -> Iterator[None]:
+    def preloading(self, module: str, argument_lists: Iterable[Sequence[str]]) -> Iterator[None]:
         """Start interpreters that import ``module`` while the caller prepares its job.
 
         An interpreter has no network settings and no work until :meth:`start` is called with the
         same arguments, and makes it a worker. Leaving the block kills the unused ones.
         """
         try:
-            for _ in range(count):
+            for arguments in argument_lists:
                 self._preloaded.append(([module, *arguments], _spawn(module, arguments)))
             yield
         finally:

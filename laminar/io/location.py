@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
+from itertools import islice
 from pathlib import Path
+from typing import Final
 from urllib.parse import quote
 
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.support.redaction import without_secrets
 
 _URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
+
+SMALL_INPUT_BYTES: Final = 1 << 20
+_ENTRIES_MAX: Final = 256
+_ENTRY_BYTES: Final = SMALL_INPUT_BYTES // _ENTRIES_MAX
+"""Each file and folder counts with this overhead, which bounds the search."""
 
 
 def is_uri(name: str) -> bool:
@@ -44,3 +52,21 @@ def below(folder: str, path: str) -> str:
 def location(name: str) -> Path | str:
     """A ``Path`` for a local path; a URI stays a string."""
     return name if is_uri(name) else Path(name)
+
+
+def are_small_files(names: Iterable[str]) -> bool:
+    """Whether ``names`` are local files or folders that are too small for several workers.
+
+    Globs, URIs and unreadable paths do not count as small.
+    """
+    unvisited, size_bytes = list(names), 0
+    try:
+        while unvisited and size_bytes + len(unvisited) * _ENTRY_BYTES <= SMALL_INPUT_BYTES:
+            path = unvisited.pop()
+            size_bytes += _ENTRY_BYTES + os.stat(path).st_size
+            if os.path.isdir(path):
+                with os.scandir(path) as entries:
+                    unvisited += (entry.path for entry in islice(entries, _ENTRIES_MAX))
+    except (OSError, ValueError):  # the job reports it
+        return False
+    return not unvisited and size_bytes <= SMALL_INPUT_BYTES

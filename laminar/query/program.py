@@ -84,6 +84,12 @@ class QueryProgram:
         """The policy for calls of the user's functions that fail or hang."""
         return self.job.calls
 
+    @property
+    def may_be_small(self) -> bool:
+        """Whether one worker may be enough, until a stage has several tasks."""
+        has_default_workers = self.spec.sizing is not None and self.spec.sizing.workers is None
+        return has_default_workers and not (self.is_remote or self.job.functions)
+
     def settings(self, destination: Destination) -> JobSettings:
         """The settings that the workers need for all tasks of the query."""
         code = None
@@ -236,7 +242,7 @@ class _Execution:
                 self._waiting.remove(stage)
                 built = self._build_stage(stage)
                 if len(built.arguments) > 1:
-                    await self._pool.start_all()
+                    await self._pool.start()
                 self._job.add(built)
             else:
                 still_needed |= inputs

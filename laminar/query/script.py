@@ -6,14 +6,15 @@ import zoneinfo
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Flag, auto
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from laminar.errors import ConfigError
 from laminar.query.parameter_values import to_scalar
 
-Parameters: TypeAlias = Mapping[str, object] | Sequence[object]
+if TYPE_CHECKING:
+    from laminar.batch.request.options import Parameters
 
 
 @dataclass(frozen=True, slots=True)

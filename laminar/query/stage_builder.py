@@ -37,7 +37,7 @@ from laminar.query.worker.feeds import Fetch
 from laminar.query.worker.key_values import STAGE_VALUES_MAX, VALUES_MAX
 from laminar.query.worker.ranges import Ranges, sample_rows
 from laminar.query.worker.tasks import BoundPlan, StageWork, Task
-from laminar.shuffle.retained.options import WriteHints
+from laminar.shuffle.retained.write_hints import WriteHints
 
 RANGES_PER_TASK: Final = 4
 """A sample divides rows unevenly, so ranges are small, and are merged by their measured sizes."""

@@ -6,6 +6,13 @@ from importlib import import_module
 
 from laminar.batch.worker.allocators import keep_freed_pages
 
+WORKER_MODULE = "laminar.repartition"
+
+
+def worker_arguments(workers: int, memory_limit_bytes: int, number: int) -> list[str]:
+    """The arguments of the worker in slot ``number``."""
+    return [str(number), str(workers), str(memory_limit_bytes)]
+
 
 def load() -> Callable[[], None]:
     """Import the worker and return its entry point. Imports leave no garbage worth collecting."""

@@ -35,10 +35,8 @@ Like every module that the coordinator needs, this one is cheap to import.
 
 from __future__ import annotations
 
-import dataclasses
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, Final, Literal, TypeAlias, get_args
 
 import msgspec
@@ -87,47 +85,41 @@ FailureKind: TypeAlias = Literal[
 ]
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(msgspec.Struct, frozen=True):
     """The first message."""
 
     incarnation: int = 1
     """The incarnation of this process: 1 for the first in its slot, higher for each replacement."""
 
 
-@dataclass(frozen=True, slots=True)
-class Planned:
+class Planned(msgspec.Struct, frozen=True):
     """The answer to :class:`PlanRequest`."""
 
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True)
-class StartCounting:
+class StartCounting(msgspec.Struct, frozen=True):
     """Everything a worker needs before it counts rows."""
 
     spec: JobSpec
     layout: Layout
 
 
-@dataclass(frozen=True, slots=True)
-class Count:
+class Count(msgspec.Struct, frozen=True):
     """Count the rows of these splits that match the filter."""
 
     pack: int
     splits: tuple[Split, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Counted:
+class Counted(msgspec.Struct, frozen=True):
     """The answer to :class:`Count`."""
 
     pack: int
     rows: int
 
 
-@dataclass(frozen=True, slots=True)
-class Assignment:
+class Assignment(msgspec.Struct, frozen=True):
     """Everything a worker needs before it processes rows."""
 
     spec: JobSpec
@@ -140,14 +132,13 @@ class Assignment:
     """The incarnation of each worker."""
     since: int = 0
     """Reads with lower numbers were addressed to the previous incarnation in this slot."""
-    begun: Counts = dataclasses.field(default_factory=dict)
+    begun: Counts = msgspec.field(default_factory=dict)
     """Rows in finished files, for each of the worker's partitions that has any."""
     rows: int = 0
     """The row count of a random shuffle."""
 
 
-@dataclass(frozen=True, slots=True)
-class Work:
+class Work(msgspec.Struct, frozen=True):
     """Read these splits, one after the other."""
 
     read: Read
@@ -156,48 +147,42 @@ class Work:
     """In a random shuffle: the number of the first row, and the number after the last one."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ready:
+class Ready(msgspec.Struct, frozen=True):
     """The worker listens at this address."""
 
     address: str
 
 
-@dataclass(frozen=True, slots=True)
-class Failure:
+class Failure(msgspec.Struct, frozen=True):
     """The worker has failed."""
 
     kind: FailureKind
     message: str
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(msgspec.Struct, frozen=True):
     """All rows of this read are sent."""
 
     read: int
     rows: int = 0
     size_bytes: int = 0
-    times: TaskTimes = TaskTimes()  # noqa: RUF009 - immutable
+    times: TaskTimes = TaskTimes()
 
 
-@dataclass(frozen=True, slots=True)
-class Notice:
+class Notice(msgspec.Struct, frozen=True):
     """A warning for the user."""
 
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class Received:
+class Received(msgspec.Struct, frozen=True):
     """The worker has received all of its rows from these reads."""
 
     whole: Mapping[int, int]
     """By read number: the row count of its split, over all receivers."""
 
 
-@dataclass(frozen=True, slots=True)
-class Forgot:
+class Forgot(msgspec.Struct, frozen=True):
     """The answer to ``Forget`` and ``Recall``: the rows received of the reads in flight."""
 
     lost: int
@@ -205,16 +190,14 @@ class Forgot:
     partly: Partly
 
 
-@dataclass(frozen=True, slots=True)
-class Readmitted:
+class Readmitted(msgspec.Struct, frozen=True):
     """The answer to ``Readmit``."""
 
     back: int
     incarnation: int
 
 
-@dataclass(frozen=True, slots=True)
-class Unreachable:
+class Unreachable(msgspec.Struct, frozen=True):
     """Rows to or from another worker were lost, although its process may still be alive."""
 
     worker: int
@@ -222,36 +205,32 @@ class Unreachable:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class LinkFailing:
+class LinkFailing(msgspec.Struct, frozen=True):
     """The link to another worker fails, but may heal without loss. Repeated while it lasts."""
 
     worker: int
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointStarted:
+class CheckpointStarted(msgspec.Struct, frozen=True):
     """Answers ``TakeCheckpoint``: the files being finished have these rows of reads in flight."""
 
     partly: Partly
 
 
-@dataclass(frozen=True, slots=True)
-class CheckpointCompleted:
+class CheckpointCompleted(msgspec.Struct, frozen=True):
     """The files of a checkpoint, or those of some shards, are finished and durable."""
 
     files: tuple[File, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Finished:
+class Finished(msgspec.Struct, frozen=True):
     """All partitions of this worker are written and on disk."""
 
     files: tuple[File, ...]
     sampled_rows: int = 0
     """The size of the worker's sample of the rows that it read."""
-    sampled_keys: Mapping[str, int] = dataclasses.field(default_factory=dict)
+    sampled_keys: Mapping[str, int] = msgspec.field(default_factory=dict)
     """The most frequent keys in that sample, as text, with their counts."""
 
 

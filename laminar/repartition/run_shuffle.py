@@ -43,9 +43,8 @@ from laminar.errors import ConfigError
 from laminar.hosting.local import LocalHost
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.partition.hash_names import HashName
-from laminar.repartition.coordinator.job import run_job
+from laminar.repartition.__main__ import WORKER_MODULE, worker_arguments
 from laminar.support.numpy_scalars import python_value
-from laminar.support.threads import run_in_thread
 
 if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview
@@ -166,9 +165,19 @@ def run_shuffle(
             columns = spec.writing.sources((*spec.by, *(spec.reading.select or ())))
             folder = stack.enter_context(staged_stream(data, columns, spec.reading.where))
             spec = replace(spec, inputs=(str(folder),))
+        if host is None:
+            spec = spec.fitted_to_input()
         if dry_run:
             return _preview(spec)
         machines = host or LocalHost(spec.workers, placing.network)
+        if isinstance(machines, LocalHost) and not resume:  # which may need other workers
+            arguments = partial(worker_arguments, spec.workers, spec.memory_limit_bytes)
+            stack.enter_context(
+                machines.preloading(WORKER_MODULE, map(arguments, range(spec.workers)))
+            )
+        from laminar.repartition.coordinator.job import run_job
+        from laminar.support.threads import run_in_thread
+
         summary = run_in_thread(partial(run_job, spec, monitor.on_progress, machines, monitor))
         return log_notes(monitor.finished(summary), monitor.snapshot.losses)
 

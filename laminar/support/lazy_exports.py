@@ -35,3 +35,13 @@ def export_lazily(package: dict[str, Any]) -> Callable[[str], object]:
     package["__all__"] = list(modules)
     package["__dir__"] = lambda: sorted({*package, *modules})
     return load
+
+
+class LazyModule:
+    """Stands for a module that only annotations use, until one of them is evaluated."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, attribute: str) -> object:
+        return getattr(import_module(self._name), attribute)

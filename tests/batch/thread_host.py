@@ -8,7 +8,7 @@ import io
 import os
 import queue
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 
 import anyio
 
@@ -38,6 +38,9 @@ class ThreadHost(LocalHost):
     def __init__(self, workers, on_command=lambda *_: None, on_report=lambda *_: None):
         super().__init__(workers)
         self._hooks = on_command, on_report
+
+    def preloading(self, *_):
+        return nullcontext()
 
     async def start(self, name, module, arguments=()):
         assert module == WORKER_MODULE

@@ -57,4 +57,6 @@ def compute(tmp_path, monkeypatch):
 def on_threads(monkeypatch):
     """Makes the workers of the public functions threads of this process."""
     monkeypatch.setattr(sys, "path", sys.path[:])
-    monkeypatch.setattr("laminar.context.workers.LocalHost", lambda count, _: ThreadHost(count))
+    for module in ("single_call", "workers"):
+        host = f"laminar.context.{module}.LocalHost"
+        monkeypatch.setattr(host, lambda count, _: ThreadHost(count))

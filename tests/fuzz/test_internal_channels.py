@@ -11,9 +11,10 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.messages import PartRequest, Reassembler, Request, trailer
-from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.service import RetainedOutputs
+from laminar.shuffle.retained.write_hints import WriteHints
 from laminar.shuffle.retained.writing import begin
 from laminar.shuffle.sender import ShuffleSender
 from laminar.wire import control

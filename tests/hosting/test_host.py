@@ -6,7 +6,7 @@ import pytest
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "worker", [["laminar.flow"], ["laminar.repartition", "0", "1", str(1 << 30), "run"]]
+    "worker", [["laminar.flow"], ["laminar.repartition", "0", "1", str(1 << 30)]]
 )
 def test_a_worker_refuses_a_job_that_started_before_an_upgrade(worker):
     first_line = '{"key": "00", "listen": "127.0.0.1:0"}\n'

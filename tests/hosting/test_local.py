@@ -73,3 +73,55 @@ def test_the_allocators_are_known_before_pyarrow_is_imported(monkeypatch, tmp_pa
     (headers / "config.h").write_text("/* #undef ARROW_JEMALLOC */\n#define ARROW_MIMALLOC\n")
     monkeypatch.syspath_prepend(tmp_path)
     assert not requests_jemalloc(monkeypatch)
+
+
+WORKER = "laminar.flow"
+
+
+def is_gone(pid):
+    return not os.path.exists(f"/proc/{pid}")
+
+
+@pytest.mark.slow
+async def test_a_preloaded_interpreter_becomes_a_worker_or_is_killed(monkeypatch):
+    spawned, spawn = [], local._spawn
+    monkeypatch.setattr(local, "_spawn", lambda *it: spawned.append(spawn(*it)) or spawned[-1])
+    host = local.LocalHost(2)
+    with host.preloading(WORKER, [["first"], ["unused"]]):
+        first, unused = (process.pid for process in spawned)
+        other = await host.start("other", WORKER, ["other"])
+        worker = await host.start("first", WORKER, ["first"])
+        assert (worker.pid, len(spawned)) == (first, 3)
+    assert is_gone(unused)
+    for child in (worker, other):
+        await child.close_input()
+        assert await child.process.wait() == 0
+        await child.aclose()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_pidfd", [True, False])
+async def test_all_waiting_tasks_get_the_exit_code(monkeypatch, has_pidfd):
+    if not has_pidfd:
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
+    child, codes = await local.LocalHost(1).start("worker", WORKER), []
+
+    async def wait():
+        codes.append(await child.process.wait())
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(wait)
+        tasks.start_soon(wait)
+        await anyio.wait_all_tasks_blocked()
+        child.kill()
+    await child.aclose()
+    assert codes == [-signal.SIGKILL] * 2
+
+
+@pytest.mark.slow
+async def test_an_exit_code_that_the_program_has_collected_does_not_count_as_success():
+    child = await local.LocalHost(1).start("worker", WORKER)
+    child.kill()
+    await anyio.to_thread.run_sync(os.waitpid, child.pid, 0)
+    assert await child.process.wait() != 0
+    await child.aclose()

@@ -66,7 +66,7 @@ def test_frames_fit_the_window_and_batches_have_a_minimum_size(limit, workers):
 def test_the_windows_of_many_workers_fit_and_can_be_configured(workers, more):
     """A frame limit below the size to which senders coalesce is refused."""
     limit = max(MEMORY_LIMIT_BYTES_MIN, workers * PEER_BYTES_MIN) + more
-    config = shuffle_config("12ab", "00" * 16, divide(limit, workers))
+    config = shuffle_config("00" * 16, divide(limit, workers))
     assert (2 * (workers - 1) + 1) * config.window_bytes <= limit // 8
     assert workers <= config.peers_max
 

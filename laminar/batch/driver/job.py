@@ -56,6 +56,8 @@ class JobRequest:
     retries: int
     """How often a failed call of the user's function is repeated."""
     monitor: Monitor | None
+    may_be_small: bool
+    """Whether the job starts with one worker, and calls ``Pool.start`` if it needs more."""
 
 
 class Job:

@@ -19,7 +19,6 @@ from laminar.batch.__main__ import WORKER_MODULE
 from laminar.batch.driver.dispatcher import Dispatcher
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.members import Members
-from laminar.batch.driver.shuffle_store import job_folder
 from laminar.batch.protocol import decode_report
 from laminar.batch.request.hosts import TIMEOUTS
 from laminar.batch.scheduling.scheduler import CHECK_INTERVAL_S
@@ -53,8 +52,6 @@ class Pool:
         self, host: Host, size: WorkerSize, modules: Sequence[str], timeout_s: float
     ) -> None:
         self.size = size
-        self.starts_one_worker = False
-        """Whether the other workers wait for :meth:`start_all`, which a small job never calls."""
         self.failure: BaseException | None = None
         """Why the pool has stopped. Every later job fails with this error."""
         self._host = host
@@ -67,6 +64,7 @@ class Pool:
         self._changed = anyio.Event()
         self._has_job = anyio.Event()
         self._job: Job | None = None
+        self._needs_all_workers = False
         self._last_warning = ""
         self._spill_dirs: set[str] = set()
 
@@ -80,18 +78,16 @@ class Pool:
         """The number of workers that was requested, or else that the cluster has room for."""
         return self._host.workers
 
-    async def start(self) -> None:
-        """Start the missing workers, without waiting until they are ready."""
+    async def start(self, *, needs_all: bool = True) -> None:
+        """Start the missing workers, without waiting until they are ready.
+
+        Until a call ``needs_all`` workers, the pool has only its first.
+        """
+        self._needs_all_workers |= needs_all
         await self._opened.wait()
         if self.failure is not None:
             raise self.failure
         await self._replenish()
-
-    async def start_all(self) -> None:
-        """Start the workers that :attr:`starts_one_worker` has held back."""
-        if self.starts_one_worker:
-            self.starts_one_worker = False
-            await self.start()
 
     async def wait_ready(self) -> None:
         """Wait until the workers that :meth:`start` has requested can take tasks, or are late."""
@@ -108,7 +104,7 @@ class Pool:
         """Wait for earlier jobs, and yield a new one. If the block fails, its tasks are stopped."""
         place = request.settings.store_folder
         async with self._job_lock, AsyncExitStack() as stack:
-            await self.start()
+            await self.start(needs_all=not request.may_be_small)
             dispatcher = self._dispatcher
             members = self._members
             job = Job(
@@ -124,7 +120,10 @@ class Pool:
                 if self._last_warning.startswith("waiting: "):  # since before this job
                     job.warn(self._last_warning)
                 job.show()
-                await stack.enter_async_context(job_folder(place, job.warn))
+                if place is not None:
+                    from laminar.batch.driver.shuffle_store import job_folder
+
+                    await stack.enter_async_context(job_folder(place, job.warn))
                 yield job
             except BaseException:
                 self._end_job()
@@ -140,7 +139,7 @@ class Pool:
                     await self._wait_until(partial(self._has_last_reports, job))
 
     async def _replenish(self) -> None:
-        await self._members.replenish(1 if self.starts_one_worker else self.workers)
+        await self._members.replenish(self.workers if self._needs_all_workers else 1)
 
     def _are_all_ready(self) -> bool:
         return all(member.address for member in self._members)

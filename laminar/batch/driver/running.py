@@ -15,7 +15,6 @@ import anyio.to_thread
 from laminar.batch.driver.call_policy import excessive_bytes
 from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.pool import Pool
-from laminar.batch.driver.shuffle_store import new_job_folder
 from laminar.batch.output.publisher import Destination, TaskOutput, task_output
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.output.resume_checks import starting_over
@@ -54,6 +53,10 @@ class Program(Protocol):
     @property
     def calls(self) -> CallOptions:
         """The retries and the timeout for calls of the user's functions."""
+
+    @property
+    def may_be_small(self) -> bool:
+        """See :class:`~laminar.batch.driver.job.JobRequest`."""
 
     def settings(self, destination: Destination) -> JobSettings:
         """The settings that the workers need for all tasks of the job."""
@@ -97,10 +100,15 @@ async def run_program(
         monitor.begin(displayed_spec)
 
     def request_for(destination: Destination) -> JobRequest:
+        store_folder = None
+        if (store := program.spec.process.shuffle_store) is not None:
+            from laminar.batch.driver.shuffle_store import new_job_folder
+
+            store_folder = new_job_folder(store)
         settings = replace(
             program.settings(destination),
             process=program.spec.process,
-            store_folder=new_job_folder(program.spec.process.shuffle_store),
+            store_folder=store_folder,
             samples_keys=is_watched,
             call_timeout_s=program.calls.task_timeout_s,
             excessive_bytes=excessive_bytes(program.spec.memory_limit_bytes),
@@ -113,6 +121,7 @@ async def run_program(
             wants_totals=wants_totals or is_watched,
             retries=program.calls.retry_count,
             monitor=monitor,
+            may_be_small=program.may_be_small,
         )
 
     while True:

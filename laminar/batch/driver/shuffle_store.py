@@ -27,20 +27,17 @@ FAILED_JOB_RETRIES_S: Final = 3.0
 """How long the deletion waits for an unreachable store after an error or Ctrl-C."""
 
 
-def new_job_folder(store: StorePath | None) -> StoreFolder | None:
-    """Name a folder that no other job uses; ``None`` without a ``store``."""
-    return None if store is None else StoreFolder.of(store, f"job {secrets.token_hex(16)}")
+def new_job_folder(store: StorePath) -> StoreFolder:
+    """Name a folder that no other job uses."""
+    return StoreFolder.of(store, f"job {secrets.token_hex(16)}")
 
 
 @asynccontextmanager
-async def job_folder(place: StoreFolder | None, warn: Callable[[str], None]) -> AsyncIterator[None]:
+async def job_folder(place: StoreFolder, warn: Callable[[str], None]) -> AsyncIterator[None]:
     """Check the store, and delete the job's objects afterwards. Raises ``StoreError``.
 
     All attempts must have stopped when the block ends. A failed deletion only causes a warning.
     """
-    if place is None:
-        yield
-        return
 
     @contextmanager
     def warning_of_failure() -> Iterator[None]:

@@ -27,7 +27,6 @@ from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.errors import ConfigError, LaminarError
 from laminar.support.home_paths import expand_home
-from laminar.support.secret_masking import secret_values
 
 if TYPE_CHECKING:  # a job without a page imports none of its code
     from laminar.admin.overview import Overview, Recorder
@@ -177,6 +176,7 @@ class Monitor:
         """Add ``snapshot`` to the job's history, and return the resulting overview."""
         from laminar.admin.overview import Recorder
         from laminar.batch.report.activity import CallState, run_activity
+        from laminar.support.secret_masking import secret_values
 
         with self._lock:
             if self._recorder is None:

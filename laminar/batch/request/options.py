@@ -29,6 +29,7 @@ T = TypeVar("T")
 
 Name: TypeAlias = str | os.PathLike[str]
 Columns: TypeAlias = str | Sequence[str]
+Parameters: TypeAlias = Mapping[str, object] | Sequence[object]
 PerInput: TypeAlias = T | Mapping[str, T]
 """One value for all inputs, or values by input name."""
 

@@ -22,7 +22,7 @@ from laminar.batch.request.worker_options import ProcessOptions
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize, default_workers
 from laminar.io.input_options import InputOptions
-from laminar.io.location import location
+from laminar.io.location import are_small_files, location
 from laminar.io.memory_budget import MIB, Budget, divide
 from laminar.io.output_options import ICEBERG, OutputFormat, OutputOptions
 from laminar.io.read.plan import Layout
@@ -176,6 +176,17 @@ class JobSpec:
     def resized(self, size: WorkerSize) -> JobSpec:
         """A copy of the spec with the workers, threads and memory limit of ``size``."""
         return replace(self, **size._asdict())
+
+    def fitted_to_input(self) -> JobSpec:
+        """Replace the default local workers of a shuffle by one, if the input is small.
+
+        That worker owns all partitions, so it gets the memory of all.
+        """
+        sizing = self.sizing
+        is_default = sizing is not None and not (sizing.workers or sizing.memory_limit_bytes)
+        if not (is_default and self.workers > 1 and are_small_files(self.inputs)):
+            return self
+        return replace(self, workers=1, memory_limit_bytes=self.workers * self.memory_limit_bytes)
 
     def for_table(self, writing: OutputOptions | None) -> JobSpec:
         """A copy of the spec with ``writing``, the output options of the job's target table.

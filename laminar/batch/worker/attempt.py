@@ -47,11 +47,11 @@ from laminar.batch.scheduling.workers import FLUSHES_MAX
 from laminar.batch.worker.calls import Call, FinishedCalls, format_user_stack, is_raised_by_user
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.errors import ClosedError, ConfigError, OutputLostError
-from laminar.shuffle.retained.handle import Layout, Partitions, ShuffleOutput
-from laminar.shuffle.retained.options import ReadOptions, WriteHints, WriteOptions
+from laminar.shuffle.retained.handle import ALL_ROWS, Layout, Partitions, ShuffleOutput
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.output import Output as PartitionedOutput
-from laminar.shuffle.retained.read_plan import ALL_ROWS
 from laminar.shuffle.retained.row_writer import RowWriter
+from laminar.shuffle.retained.write_hints import WriteHints
 from laminar.shuffle.retained.writing import writing_blocking
 from laminar.shuffle.stored.client import StoreFolder
 from laminar.shuffle.stored.output import StoredOutput

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
+import anyio
 import pyarrow as pa
 
 from laminar.batch import protocol
@@ -201,6 +202,7 @@ def main(name: str, threads: int, limit_bytes: int) -> NoReturn:
     raise_file_limit()
     bytes(HEAP_BLOCK_BYTES)  # freeing this block makes glibc reuse smaller ones
     logging.getLogger("laminar").setLevel(logging.ERROR)  # the driver reports links and stalls
+    anyio.run(anyio.sleep, 0)  # imports the event loop before the driver waits for this worker
     pipes = DriverPipes()
     process = _Process(pipes, limit_bytes)
     with worker_node(name, limit_bytes, pipes.read_network()) as node:

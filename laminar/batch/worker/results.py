@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 
-from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import FilePiece, Output
 from laminar.batch.worker.environment import check_shared
@@ -27,6 +26,7 @@ from laminar.io.target import File
 from laminar.support.task_clock import in_phase, timed
 
 if TYPE_CHECKING:
+    from laminar.batch.output.publisher import Destination
     from laminar.batch.worker.attempt import Attempt
 
 PIECE_BYTES: Final = 45 << 10

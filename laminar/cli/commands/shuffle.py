@@ -27,6 +27,7 @@ from laminar.cli.streams import print_error
 from laminar.cli.text import preview_lines, summary_lines
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
+from laminar.repartition.__main__ import WORKER_MODULE
 from laminar.repartition.coordinator.job import run_job
 from laminar.support.home_paths import expand_home
 
@@ -46,14 +47,18 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
     sizing, options = sizing_of(arguments), worker_options(arguments)
     options.refuse_shuffle_store()
     if arguments.dry_run:
-        return _dry_run(job_spec(arguments, sizing.on_this_machine()), arguments.json)
+        return _dry_run(_local_spec(arguments, sizing), arguments.json)
     cluster = open_cluster(
         options, sizing, is_elastic=False, on_wait=lambda text: print_error(f"laminar: {text}")
     )
-    spec = job_spec(arguments, cluster.size if cluster else sizing.on_this_machine())
-    host = cluster or PreforkHost(spec.workers, "laminar.repartition", options.network)
+    spec = job_spec(arguments, cluster.size) if cluster else _local_spec(arguments, sizing)
+    host = cluster or PreforkHost(spec.workers, WORKER_MODULE, options.network)
     summary = run_with_display(arguments, monitor, lambda show: run_job(spec, show, host, monitor))
     return print_summary(summary, arguments.json, arguments.quiet)
+
+
+def _local_spec(arguments: argparse.Namespace, sizing: Sizing) -> JobSpec:
+    return job_spec(arguments, sizing.on_this_machine()).fitted_to_input()
 
 
 def prepare_process() -> None:

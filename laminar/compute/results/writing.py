@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 import pyarrow as pa
 
 from laminar.batch.function_results.metadata import ResultMetadata, for_one_file
-from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.worker.results import write_files
 from laminar.compute.results.settling import TypeSettler
@@ -19,6 +18,7 @@ from laminar.io.memory_budget import divide
 from laminar.io.schema import unpack_schema
 
 if TYPE_CHECKING:
+    from laminar.batch.output.publisher import Destination
     from laminar.batch.worker.attempt import Attempt
 
 HELD_SHARE: Final = 8

@@ -2,52 +2,28 @@
 
 Invariant: pieces are totally ordered, by file and then by offset. Every worker reads its share in
 that order, so input that is sorted by time is read in time order.
+
+The readers are imported at their first use, so that ``flow.run`` can start the workers sooner.
 """
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 
 import pyarrow as pa
 
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
-from laminar.flow.connectors.known_paths import known_name
-from laminar.flow.connectors.piece_reader import (
-    LANES,
-    PieceReader,
-    check_columns,
-    inspect_whole,
-    notes_of,
-    recorded,
-)
-from laminar.flow.connectors.source_context import FIRST_RUN, Outputs
 from laminar.flow.connectors.sources import FixedSource, Item, Source
-from laminar.flow.connectors.watching.file_filter import FileFilter
-from laminar.flow.connectors.watching.source import Folder
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.location import is_uri
-from laminar.io.memory_budget import STREAM_LIMIT_BYTES
-from laminar.io.read.access.input_file import modified_ns
-from laminar.io.read.dataset import split_of, unify
-from laminar.io.read.discovery import WILDCARD, find_sources
-from laminar.io.read.inspection import check_report_path, inspect_all
-from laminar.io.read.parquet.siblings import Siblings
-from laminar.io.read.plan import SourceFormat, Split, runs_of
-from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds, local_path
+from laminar.io.read.plan import SourceFormat, Split
 from laminar.state.snapshot import Json
-from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.collapsed_uri import check_not_collapsed
 from laminar.support.home_paths import expand_home
-from laminar.support.redaction import without_secrets
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,45 +43,29 @@ class Files(FixedSource):
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
-        options, kinds = self.options, Kinds(self.options.format)
-        first, rules, outputs = FIRST_RUN.get()
-        has_one_reader = outputs.has_changes
-        outputs = outputs if rules.since_0_4 else Outputs()
-        table, texts = outputs.table, outputs.texts
-        earlier = list(first) if rules.legacy and isinstance(first, Mapping) else []
-        sources = find_sources(self.inputs, kinds, rules=rules, earlier=earlier)
-        by_name = {without_secrets(file.name): file for file in sources}
-        order = list(map(without_secrets, earlier))
-        if by_name.keys() == set(order):
-            sources = [by_name[name] for name in order]  # positions refer to this order
-        check_report_path(options.bad_rows, (*self.inputs, *(file.name for file in sources)))
-        inspect = partial(inspect_whole, options, stored=table, siblings=Siblings())
-        facts = inspect_all(sources, inspect, options.bad_rows)
-        facts = unify(facts, table, options.folder_types, self.columns or (), texts=texts)
-        check_columns(self.columns, facts[0].schema, facts[0].source.name)
-        schema, notes = reconcile(facts, options.select, memory_limit_bytes=STREAM_LIMIT_BYTES)
-        for note in (*kinds.notes, *notes, *notes_of(facts, schema)):
-            _log.warning("%s", without_secrets(note))
-        splits = [split_of(fact, [piece]) for fact in facts for piece in fact.pieces]
-        pieces = tuple(runs_of(splits, len(splits) // LANES if rules.since_0_4 else 1))
-        row_bytes = max(fact.row_bytes for fact in facts)
-        planned = replace(self, pieces=pieces, schema=schema, row_bytes=row_bytes)
-        planned = replace(planned, has_one_reader=has_one_reader)
-        moved = {given: name for given in self.inputs if (name := known_name(given)) != given}
-        seen = {_known_file(fact.source.name, moved): fact.fingerprint for fact in facts}
-        return planned, seen | recorded(options, rules)
+        from laminar.flow.connectors.file_planning import plan_files
+
+        planned, facts = plan_files(self.inputs, self.columns, self.options)
+        return replace(self, **planned), facts
 
     def oldest_ns(self) -> float:
         """The modification time of the oldest file that was planned."""
+        from laminar.io.read.access.input_file import modified_ns
+        from laminar.storage.cloud.request_threads import all_results
+
         names = {split.source for piece in self.pieces for split in piece}
         return min((time_ns or 0 for time_ns in all_results(modified_ns, names)), default=math.inf)
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
+        from laminar.flow.connectors.piece_reader import LANES
+
         return [str(lane) for lane in range(min(LANES, len(self.pieces)))]
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`.Source`. A position is a piece and a row offset in it."""
+        from laminar.flow.connectors.piece_reader import PieceReader
+
         reader = PieceReader(self.schema, self.columns, self.row_bytes, self.options)
         lanes = len(self.splits())
         for number, piece in enumerate(self.pieces):
@@ -170,6 +130,10 @@ def folder(
     current rows and then those that are appended. A commit that updates or deletes rows stops the
     job; with ``skip_changes`` it is ignored, together with any rows that it adds.
     """
+    from laminar.flow.connectors.watching.file_filter import FileFilter
+    from laminar.flow.connectors.watching.source import Folder
+    from laminar.io.read.sources import local_path
+
     options = _options(columns, input_format, csv, folder_types, json_types, bad_rows)
     place = expand_home(path)
     if place.lower().startswith("file://"):
@@ -178,16 +142,6 @@ def folder(
         place = os.path.abspath(place)
     wanted = FileFilter(pattern, min_age_s)
     return Folder(place, _names(columns), options=options, skip_changes=skip_changes, wanted=wanted)
-
-
-def _known_file(name: str, moved: Mapping[str, str]) -> str:
-    """The name that a file had when each input in ``moved`` had its known name."""
-    for given, known in moved.items():
-        root = WILDCARD.split(given)[0]
-        if name == given or name.startswith(f"{given}/" if root == given else root):
-            pattern = given.removeprefix(root)
-            return without_secrets(known.removesuffix(pattern) + name.removeprefix(root))
-    return without_secrets(name)
 
 
 def _options(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import anyio
@@ -15,16 +15,15 @@ import anyio
 from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import StoreLog
 from laminar.errors import JobTakenError, StoreError, WorkerError
+from laminar.flow.__main__ import WORKER_MODULE
 from laminar.flow.control.job_claim import JobClaim
 from laminar.flow.control.supervisor import Progress, Supervisor
-from laminar.hosting.links.network import NetworkOptions
-from laminar.hosting.local import ChildProcess, LocalHost
+from laminar.hosting.local import LocalHost
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.store import Store
 from laminar.support.error_groups import root_cause
 
-MODULE: Final = "laminar.flow"
 FINISHED_INTERVAL_S: Final = 2.0
 """How often a standby checks whether the job has finished."""
 
@@ -32,28 +31,6 @@ Begin: TypeAlias = Callable[[], Callable[[], Supervisor] | None]
 """Prepares the job, unless it is finished. Blocks."""
 
 _log = logging.getLogger(__name__)
-
-
-class LoadedHost(LocalHost):
-    """A local host that can start its workers before they have an assignment."""
-
-    def __init__(self, workers: int, options: NetworkOptions) -> None:
-        super().__init__(workers, options)
-        self._loaded: dict[str, ChildProcess] = {}
-
-    async def __aexit__(self, *_: object) -> None:
-        while self._loaded:
-            await self._loaded.popitem()[1].aclose()
-
-    async def load(self) -> None:
-        """Start the initial workers, which import their libraries and wait."""
-        for number in range(1, self.workers + 1):
-            name = f"worker-{number}"
-            self._loaded[name] = await super().start(name, MODULE)
-
-    async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
-        """See :class:`~laminar.hosting.host.Host`."""
-        return self._loaded.pop(name, None) or await super().start(name, module, arguments)
 
 
 class Outcome:
@@ -92,7 +69,7 @@ class Outcome:
 async def run_in_turn(
     config: NodeConfig,
     outcome: Outcome,
-    host: LoadedHost,
+    host: LocalHost,
     begin: Begin,
     report: Callable[[str], None],
 ) -> Progress | None:
@@ -106,8 +83,7 @@ async def run_in_turn(
         claim = JobClaim(node, name)
         tasks.start_soon(claim.campaign)
         while progress is None:
-            async with host:
-                await host.load()
+            with host.preloading(WORKER_MODULE, [()] * host.workers):
                 report(f"{node.id} is a standby for the job {name!r}")
                 if not await _wait_for_turn(claim, outcome):
                     report(f"the job {name!r} is finished")

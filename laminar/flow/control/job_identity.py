@@ -22,11 +22,9 @@ from laminar.flow.connectors.sources import Source
 from laminar.flow.connectors.watching.source import Folder
 from laminar.flow.connectors.watching.watcher import CLOCK_SKEW_S_MAX
 from laminar.flow.control.traits import digest, target_of, traits_of
+from laminar.flow.stream import DEFAULT_NAME
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
-
-DEFAULT_NAME: Final = "job"
-"""Distinct jobs may share this name, so the location of their stores tells them apart."""
 
 _MODIFICATION_TIME: Final = re.compile(r'(": "\d+) -?\d+(?= )')
 """The second word of a file's fingerprint."""

@@ -1,41 +1,33 @@
-"""Job submission: validates a job against its stored plan, and supervises it."""
+"""``flow.run``: checks the arguments, and starts the workers' interpreters.
+
+The planner and the supervisor are imported only afterwards, while the workers import too.
+"""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
-from functools import partial, wraps
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import wraps
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
-from laminar.checkpoint.history import read_history
-from laminar.checkpoint.log import StoreLog
+from laminar import flow
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
-from laminar.flow.connectors.output_check import EmptySourcesError
-from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.control.failover import LoadedHost, Outcome, run_in_turn
-from laminar.flow.control.job_identity import DEFAULT_NAME
-from laminar.flow.control.preparation import AVAILABLE_NOW_OPTION, check_finished, prepared
-from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
-from laminar.flow.control.scheduled_runs import PlannedLog, end_run, has_nothing_to_do
-from laminar.flow.control.supervisor import Progress, Supervisor, progress_without_workers
+from laminar.flow.__main__ import NO_WARM_UP, WORKER_MODULE
+from laminar.flow.control.small_jobs import is_small
 from laminar.flow.control.worker_membership import SPARES
-from laminar.flow.stream import Job
+from laminar.flow.stream import DEFAULT_NAME, Job
 from laminar.hosting.clusters.opening import cluster_host, serve_elsewhere
 from laminar.hosting.cores import default_workers, one_per_core
 from laminar.hosting.host import Host
 from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
 from laminar.hosting.local import LocalHost
-from laminar.hosting.progress_writer import ProgressWriter
 from laminar.node.config import NodeConfig
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
-from laminar.support.error_groups import root_cause
 from laminar.support.interrupts import passes_interrupts
-from laminar.support.threads import Caller, run_in_thread
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
@@ -54,8 +46,8 @@ def _with_plain_interrupt(function: Callable[_P, _T]) -> Callable[_P, _T]:
     return call
 
 
-@checks_arguments(job="a stream without a sink is no job, so end it with .write(sink)")
 @_with_plain_interrupt
+@checks_arguments(job="a stream without a sink is no job, so end it with .write(sink)")
 @passes_interrupts
 def run(
     job: Job,
@@ -65,7 +57,7 @@ def run(
     name: str = DEFAULT_NAME,
     checkpoint_every_s: float = 1.0,
     admin: str | None = None,
-    on_progress: Callable[[Progress], None] | None = None,
+    on_progress: Callable[[flow.Progress], None] | None = None,
     on_event: Callable[[str], None] | None = None,
     on: str | None = None,
     scheduler: str | None = None,
@@ -77,12 +69,13 @@ def run(
     encryption: JobEncryption = True,
     available_now: bool = False,
     allow_duplicates: bool = False,
-) -> Progress | None:
+) -> flow.Progress | None:
     """Run ``job`` until its input ends, with worker processes on this machine, or on a cluster.
 
     Source positions, state and pending output are checkpointed to ``store``. After any failure, the
-    same call resumes with exactly-once results. ``workers`` defaults to the number of cores. ``on``
-    selects a cluster such as ``ray`` or ``dask``; see
+    same call resumes with exactly-once results. ``workers`` defaults to the number of cores, or to
+    one for at most 1 MiB of files without a function of yours. ``on`` selects a cluster such as
+    ``ray`` or ``dask``; see
     :func:`~laminar.hosting.clusters.opening.cluster_host` for ``scheduler`` and ``advertise`` too.
     ``admin`` is the ``host:port`` at which to serve ``/metrics``. Progress goes to ``on_progress``,
     and worker failures and output to ``on_event``; both default to standard error.
@@ -104,91 +97,47 @@ def run(
     """
     _check_arguments(workers, node, on, available_now=available_now)
     network = NetworkOptions(wire_compression, ports, interface, encryption)
-    local_workers = workers or default_workers()
+    is_small_job = on is None and node is None and is_small(job)
+    local_workers = workers or (1 if is_small_job else default_workers())
+    worker_arguments = [NO_WARM_UP] if is_small_job else []
     if on is None:  # the supervisor and the standbys listen too
         network.check_ports(local_workers + SPARES + 1)
     serve_elsewhere(on, advertise, scheduler, network)
-    opened = open_store(store)
-    log = StoreLog(opened, check_name(name))
-    terminal = ProgressWriter(sys.stderr, LOG_INTERVAL_S)
-    caller = Caller()
-    notify = caller.wrap(on_event) if on_event else terminal.event
-    skipped_run: Progress | None = None
-
-    def begin(host: Host) -> Callable[[], Supervisor] | None:
-        nonlocal skipped_run
-        history = read_history(log)
-        at = history.checkpoint
-        if history.finished:
-            _report_finished(name, check_finished(job, opened, name, at), notify)
-            return None
-        try:
-            plan = prepared(
-                job,
-                opened,
-                name,
-                resuming=at is not None,
-                at=at,
-                on_note=notify,
-                available_now=available_now,
-                history=history,
-                workers=local_workers,
-                allow_duplicates=allow_duplicates,
-            )
-        except EmptySourcesError:
-            if not available_now:
-                raise
-            notify("caught up: there is no input")  # the next run repeats the check
-            return None
-        if available_now and at is not None and has_nothing_to_do(plan, opened, name, at):
-            notify(f"caught up: nothing is new since checkpoint {at.id}")
-            skipped_run = progress_without_workers(at)
-            return None
-        # Commits are sequential, so queued checkpoints would only add latency.
-        settings = JobConfig(
-            checkpoint_every_s=checkpoint_every_s,
-            checkpoints_in_flight_max=1,
-            finishes=not available_now,
-        )
-        report = caller.wrap(on_progress) if on_progress else partial(show, terminal)
-        return partial(
-            Supervisor,
-            name,
-            plan,
-            opened,
-            host,
-            settings,
-            admin=admin,
-            show=report,
-            report=notify,
-            log=PlannedLog(opened, name, plan.newest_record) if available_now else log,
-        )
-
-    work: Callable[[], Awaitable[Progress | None]]
-    if node is not None:
-        loaded = LoadedHost(local_workers, network)
-        work = partial(
-            run_in_turn, node, Outcome(opened, name), loaded, partial(begin, loaded), notify
-        )
-    else:
+    opened, name = open_store(store), check_name(name)
+    # Commits are sequential, so queued checkpoints would only add latency.
+    settings = JobConfig(
+        checkpoint_every_s=checkpoint_every_s,
+        checkpoints_in_flight_max=1,
+        finishes=not available_now,
+    )
+    with ExitStack() as stack:
         host: Host
         if on is None:
             host = LocalHost(local_workers, network)
+            if node is None and not available_now:  # a scheduled run often needs no worker
+                argument_lists = [worker_arguments] * local_workers
+                stack.enter_context(host.preloading(WORKER_MODULE, argument_lists))
         else:
             host = cluster_host(
                 on, one_per_core(workers), scheduler=scheduler, advertise=advertise, options=network
             )
-        supervisor = caller.wait_for(partial(begin, host))
-        if supervisor is None:
-            return skipped_run
-        work = partial(_supervise, supervisor)
-    with closing(terminal):
-        progress = _run_to_end(work, caller)
-    if progress is not None:
-        if available_now:
-            end_run(opened, name, progress.checkpoint)
-        notify(outcome(progress, "caught up" if available_now else "finished"))
-    return progress
+        from laminar.flow.control.job_run import JobRun
+
+        job_run = JobRun(
+            job=job,
+            store=opened,
+            name=name,
+            settings=settings,
+            local_workers=local_workers,
+            worker_arguments=worker_arguments,
+            admin=admin,
+            on_progress=on_progress,
+            on_event=on_event,
+            allow_duplicates=allow_duplicates,
+        )
+        if node is not None and isinstance(host, LocalHost):
+            return job_run.run_in_turn(host, node)
+        return job_run.run(host)
 
 
 def _check_arguments(
@@ -204,26 +153,3 @@ def _check_arguments(
         raise ConfigError(
             "`node` cannot be combined with `available_now`: let the scheduler repeat a failed run"
         )
-
-
-def _report_finished(name: str, unread: Sequence[str], notify: Callable[[str], None]) -> None:
-    notify(
-        f"the job {name!r} has already finished, so nothing was written and changes to it have no "
-        f"effect: {START_OVER}"
-    )
-    for source in unread:
-        notify(
-            f"warning: the {source} has unread input. A job reads what is new in each run if it "
-            f"has {AVAILABLE_NOW_OPTION} from its first run on"
-        )
-
-
-def _run_to_end(work: Callable[[], Awaitable[Progress | None]], caller: Caller) -> Progress | None:
-    try:
-        return run_in_thread(work, caller)
-    except BaseExceptionGroup as group:  # the group means nothing to the job's author
-        raise root_cause(group).with_traceback(None) from None
-
-
-async def _supervise(supervisor: Callable[[], Supervisor]) -> Progress:
-    return await supervisor().run()

@@ -9,7 +9,7 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Final
@@ -102,6 +102,7 @@ class Supervisor:
         show: Callable[[Progress], None],
         report: Callable[[str], None],
         log: JobLog | None = None,
+        worker_arguments: Sequence[str] = (),
     ) -> None:
         """``host`` runs the workers. ``show`` is called periodically, ``report`` for each event."""
         self.failure: LaminarError | None = None
@@ -113,7 +114,7 @@ class Supervisor:
         self._show = show
         self._host = host
         self._admin = admin
-        self._pool = JobWorkers(host, self._assign, report)
+        self._pool = JobWorkers(host, self._assign, report, worker_arguments)
         # The pool replaces stopped workers, so links wait for one that is only busy.
         self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}", busy_timeout_s=math.inf)
         self._gossip = GossipConfig(suspicion_intervals_max=SUSPICION_INTERVALS)

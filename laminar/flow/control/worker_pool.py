@@ -9,7 +9,7 @@ import json
 import pickle
 import sys
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -19,12 +19,13 @@ from anyio.abc import TaskGroup
 
 from laminar.batch.request.pickling import pickled
 from laminar.errors import ConfigError, WorkerError
+from laminar.flow.__main__ import WORKER_MODULE
 from laminar.flow.control.worker_links import WorkerLinks
 from laminar.flow.control.worker_membership import WorkerMembership
 from laminar.flow.runtime.worker import EXIT_FAILED, Assignment
-from laminar.hosting.agents.remote import RemoteHost
 from laminar.hosting.host import Host, WorkerProcess
 from laminar.hosting.links.reports import CHECKS_PER_TIMEOUT
+from laminar.hosting.local import LocalHost
 from laminar.hosting.pipes import encode_frame
 from laminar.hosting.supervisor import (
     Exited,
@@ -79,6 +80,7 @@ class JobWorkers:
         host: Host,
         assign: Callable[[str], Assignment],
         on_event: Callable[[str], None],
+        arguments: Sequence[str] = (),
     ) -> None:
         """``host`` sets the worker count. ``assign`` returns a worker's assignment by name.
 
@@ -88,7 +90,8 @@ class JobWorkers:
         self.workers: dict[str, WorkerStatus] = {}
         self._host = host
         # Packed once, so that replacements run the same code even if the files change.
-        self._modules = pack_modules(is_remote=isinstance(host, RemoteHost))
+        self._modules = pack_modules(is_remote=not isinstance(host, LocalHost))
+        self._arguments = arguments
         self._assign = assign
         self._on_event = on_event
         self._running: set[str] = set()
@@ -102,7 +105,7 @@ class JobWorkers:
         Raises :class:`~laminar.errors.WorkerError` if they fail to start, or a link stops the job.
         """
         async with (
-            supervise(self._host, "laminar.flow", TIMEOUTS, self._on_event) as supervisor,
+            supervise(self._host, WORKER_MODULE, TIMEOUTS, self._on_event) as supervisor,
             anyio.create_task_group() as tasks,
         ):
             supervisor.on_warning = self._on_event
@@ -134,7 +137,7 @@ class JobWorkers:
     async def _start(self, supervisor: WorkerSupervisor, name: str) -> None:
         body = await anyio.to_thread.run_sync(_pickled, self._assign(name))
         head = {"path": sys.path, "modules": self._modules, "logs": log_levels()}
-        self.workers[name] = worker = WorkerStatus(await supervisor.spawn(name))
+        self.workers[name] = worker = WorkerStatus(await supervisor.spawn(name, self._arguments))
         self._running.add(name)
         await worker.process.write(encode_frame(json.dumps(head).encode()) + encode_frame(body))
 

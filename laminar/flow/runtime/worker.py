@@ -67,7 +67,7 @@ class Assignment:
     config: JobConfig
 
 
-def main() -> NoReturn:
+def main(*, warms_up: bool) -> NoReturn:
     """The entry point."""
     pa.set_cpu_count(1)
     retain_freed_memory()
@@ -77,11 +77,12 @@ def main() -> NoReturn:
     # A standby worker waits for work by design; the supervisor reports real stalls.
     logging.getLogger(f"{Job.__module__}.stalls").disabled = True
     pipes = DriverPipes()
-    network = pipes.read_network()
-    warm_up()
+    if warms_up:
+        warm_up()
     gc.freeze()  # exclude the loaded modules from garbage collection
     gc.set_threshold(GC_OBJECTS)
     gc.enable()
+    network = pipes.read_network()
     head = json.loads(pipes.receive())
     # Where the user's modules are found; on another machine the libraries may be elsewhere.
     sys.path[:] = [*head["path"], *(path for path in sys.path if path not in head["path"])]

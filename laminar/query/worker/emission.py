@@ -11,7 +11,6 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.batch.exchange.shares import Portion
-from laminar.batch.output.publisher import Destination
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
@@ -24,9 +23,10 @@ from laminar.query.worker.digest import Digest
 from laminar.query.worker.feeds import Feed, Fetch
 from laminar.query.worker.key_values import KeyObserver
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
-from laminar.shuffle.retained.options import WriteHints
+from laminar.shuffle.retained.write_hints import WriteHints
 
 if TYPE_CHECKING:
+    from laminar.batch.output.publisher import Destination
     from laminar.batch.worker.attempt import Attempt
 
 

@@ -46,8 +46,7 @@ from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
 from laminar.query.worker.output_steps import filled
 from laminar.query.worker.row_widths import RowWidths
-from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.shuffle.retained.read_plan import ALL_ROWS
+from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.storage.cloud.names import is_remote
 
 if TYPE_CHECKING:

@@ -95,7 +95,7 @@ async def _attempt(
 
         workers, _, limit = (requested()[0].spec if spec.resume else spec).size
         try:
-            async with start_workers(host, workers, limit, run_id) as pool:
+            async with start_workers(host, workers, limit) as pool:
                 # Opened while the workers load, and cleaned up after all have stopped writing.
                 request, before, mismatch = requested()
                 run = Run(request, output, run_id, started, pool, on_progress, before, monitor)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import TypeAlias, cast
@@ -20,6 +20,7 @@ from laminar.hosting.supervisor import (
     WorkerSupervisor,
     supervise,
 )
+from laminar.repartition.__main__ import WORKER_MODULE, worker_arguments
 from laminar.repartition.protocol import (
     FromWorker,
     Identity,
@@ -56,7 +57,9 @@ class Member(PoolMember):
 class ShufflePool(WorkerPool[Member]):
     """All workers of a job."""
 
-    def __init__(self, supervisor: WorkerSupervisor, arguments: Sequence[str]) -> None:
+    def __init__(
+        self, supervisor: WorkerSupervisor, arguments: Callable[[int], Sequence[str]]
+    ) -> None:
         super().__init__(supervisor)
         self._arguments = arguments
 
@@ -64,7 +67,7 @@ class ShufflePool(WorkerPool[Member]):
         """Start a process in slot ``number``, either its first or a replacement."""
         incarnation = self.slots[number].incarnation + 1 if number < len(self.slots) else 1
         create_member = partial(Member, number, incarnation=incarnation)
-        member = await self.fill_slot(number, [str(number), *self._arguments], create_member)
+        member = await self.fill_slot(number, self._arguments(number), create_member)
         await member.send(Identity(incarnation))
 
     async def receive(self) -> tuple[Member, SlotEvent]:
@@ -87,12 +90,12 @@ class ShufflePool(WorkerPool[Member]):
 
 @asynccontextmanager
 async def start_workers(
-    host: Host, count: int, memory_limit_bytes: int, run_id: str
+    host: Host, count: int, memory_limit_bytes: int
 ) -> AsyncIterator[ShufflePool]:
     """Start ``count`` workers on ``host``; leaving the block kills those that still run."""
-    async with supervise(host, "laminar.repartition", TIMEOUTS) as supervisor:
+    async with supervise(host, WORKER_MODULE, TIMEOUTS) as supervisor:
         supervisor.watching = False  # a worker sends nothing until it has its assignment
-        pool = ShufflePool(supervisor, [str(count), str(memory_limit_bytes), run_id])
+        pool = ShufflePool(supervisor, partial(worker_arguments, count, memory_limit_bytes))
         for number in range(count):
             await pool.start(number)
         yield pool

@@ -61,10 +61,10 @@ from laminar.storage.cloud.retries import forward_warnings, mark_reached
 from laminar.support.error_groups import root_cause
 
 
-def shuffle_config(run_id: str, key: str, budget: Budget) -> ShuffleConfig:
+def shuffle_config(key: str, budget: Budget) -> ShuffleConfig:
     """The shuffle configuration; the key admits only the workers of this run."""
     return ShuffleConfig(
-        cluster=f"laminar-shuffle-{run_id}",
+        cluster="laminar-shuffle",
         keys=(bytes.fromhex(key),),
         window_bytes=budget.window_bytes,
         target_frame_bytes=budget.frame_bytes,
@@ -106,7 +106,7 @@ def listen(
         fail(ConfigError(f"an option has the wrong type: {error.__cause__ or error}"), pipes)
 
 
-async def serve(number: int, run_id: str, budget: Budget) -> None:
+async def serve(number: int, budget: Budget) -> None:
     """Run as worker ``number`` of one job, then exit the process."""
     pipes = DriverPipes()
     send, messages = anyio.create_memory_object_stream[AnyMessage](float("inf"))
@@ -115,7 +115,7 @@ async def serve(number: int, run_id: str, budget: Budget) -> None:
         network = pipes.read_network()
         identity = read_identity(pipes)
         node, incarnation = node_name(number), identity.incarnation
-        config = network.configure(shuffle_config(run_id, network.key, budget), node)
+        config = network.configure(shuffle_config(network.key, budget), node)
         async with (
             BlockingPortal() as portal,
             ShuffleReceiver.bind(
@@ -199,5 +199,5 @@ def main() -> None:
     logging.getLogger("laminar").setLevel(logging.ERROR)
     raise_file_limit()
     bytes(HEAP_BLOCK_BYTES)
-    number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:4])
-    anyio.run(serve, number, sys.argv[4], divide(memory_limit_bytes, workers))
+    number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:])
+    anyio.run(serve, number, divide(memory_limit_bytes, workers))

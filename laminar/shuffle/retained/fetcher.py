@@ -41,7 +41,7 @@ from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.absent_holders import AbsentHolders
 from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
-from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.shuffle.retained.messages import (
     PART_DESCRIPTION_BYTES_MAX,
     Message,
@@ -53,7 +53,7 @@ from laminar.shuffle.retained.messages import (
 )
 from laminar.shuffle.retained.parts import Delivery, Part, group_into_requests, part_size
 from laminar.shuffle.retained.read_ahead import ReadAhead, partition_bytes
-from laminar.shuffle.retained.read_plan import ALL_ROWS, ReadPlan, output_lost_error
+from laminar.shuffle.retained.read_plan import ReadPlan, output_lost_error
 from laminar.shuffle.retained.reads import ActiveReads, Read
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.sender import ShuffleSender

@@ -8,6 +8,7 @@ names :func:`_unpickled`, and has the fields of :class:`Layout` and :class:`Loca
 from __future__ import annotations
 
 import operator
+import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -25,6 +26,8 @@ from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.stored.index import StoredIndex
 from laminar.support.redaction import without_secrets
+
+ALL_ROWS: Final = range(sys.maxsize)
 
 HANDLE_VERSION: Final = 3
 """Version 2 adds the sources of a merge and the owner, and version 3 the index of a stored output.

@@ -19,6 +19,7 @@ from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.partitioned.collector import Placing
 from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.shuffle.retained.handle import (
+    ALL_ROWS,
     Partitions,
     ShuffleOutput,
     as_handle_list,
@@ -27,20 +28,9 @@ from laminar.shuffle.retained.handle import (
     check_readable,
     validate_partitions,
 )
-from laminar.shuffle.retained.read_plan import ALL_ROWS
+from laminar.shuffle.retained.write_hints import WriteHints
 from laminar.shuffle.stored.client import StoreFolder, with_credentials
 from laminar.storage.store_paths import StorePath
-
-
-class WriteHints(NamedTuple):
-    """Facts that a batch job knows about its own writes. Hints change the cost, not the result."""
-
-    are_immutable: bool = False
-    """Whether the batches never change, so that they can be kept without a copy."""
-    neighbours: int = 1
-    """The number of consecutive partitions that a reader fetches at once."""
-    block_bytes: int = 512 << 10
-    """The bytes to collect per partition, which become a block without concatenation."""
 
 
 class WriteOptions(NamedTuple):

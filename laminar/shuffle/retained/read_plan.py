@@ -10,21 +10,17 @@ counts in the handles. Otherwise the output counts as lost.
 
 from __future__ import annotations
 
-import sys
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final
 
 from msgspec.structs import replace
 
 from laminar.arrow.buffer.blocks import BlockSlice
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import NAMED_MAX, OutputLostError
-from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.shuffle.retained.messages import Selection
 from laminar.shuffle.retained.parts import Delivery, Part, part_size_among, split_into_parts
-
-ALL_ROWS: Final = range(sys.maxsize)
 
 
 class ReadPlan:

@@ -17,8 +17,8 @@ from laminar.errors import SchemaError
 from laminar.shuffle.partitioned.collector import Collector, Placing, Rows
 from laminar.shuffle.partitioned.routing import Routing
 from laminar.shuffle.retained.handle import Layout, ShuffleOutput
-from laminar.shuffle.retained.options import WriteHints
 from laminar.shuffle.retained.output import Output, run_bytes
+from laminar.shuffle.retained.write_hints import WriteHints
 
 
 class RowWriter:

@@ -17,7 +17,7 @@ import pyarrow.parquet as pq
 
 from laminar import flow
 from laminar.flow.connectors.parquet_sink import ParquetFolder
-from laminar.flow.control import job_submission
+from laminar.flow.control import job_run
 from tests.flow import model_jobs, random_jobs
 from tests.flow.interrupting import Interrupted, output
 from tests.flow.row_model import SECOND
@@ -98,7 +98,7 @@ def check_divided_jobs(seed, folder, new_input):
         with suppress(Interrupted):
             run(workers=random.randint(1, 3), available_now=True, on_progress=watch)
         armed.unlink(missing_ok=True)
-    with patch.object(job_submission, "prepared", partial(_ending, job_submission.prepared)):
+    with patch.object(job_run, "prepared", partial(_ending, job_run.prepared)):
         last = run(workers=random.randint(1, 3))
     assert watch or last.rows_read == 0
     for number, case in cases.items():

@@ -12,7 +12,7 @@ from deltalake import write_deltalake
 
 from laminar import NodeConfig, flow
 from laminar.errors import ConfigError, InputError, JobTakenError
-from laminar.flow.control import job_submission
+from laminar.flow.control import job_run
 from tests.flow.interrupting import output, run_first_half
 from tests.iceberg_catalog import catalog
 from tests.inputs import tables
@@ -123,14 +123,14 @@ def test_a_file_that_a_run_finds_gone_is_remembered():
 def test_a_run_whose_listing_is_older_than_the_last_checkpoint_gives_way(monkeypatch):
     def overtaken(*arguments, **options):
         plan = prepared(*arguments, **options)
-        monkeypatch.setattr(job_submission, "prepared", prepared)
+        monkeypatch.setattr(job_run, "prepared", prepared)
         add(2)
         run(job)
         return plan
 
-    job, prepared = flow.read(flow.folder("in")).write(flow.parquet("out")), job_submission.prepared
+    job, prepared = flow.read(flow.folder("in")).write(flow.parquet("out")), job_run.prepared
     add(1)
-    monkeypatch.setattr(job_submission, "prepared", overtaken)
+    monkeypatch.setattr(job_run, "prepared", overtaken)
     with pytest.raises(JobTakenError, match="made progress since this one started"):
         run(job)
     assert run(job).workers == 0

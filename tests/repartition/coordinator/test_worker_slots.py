@@ -25,7 +25,7 @@ def anyio_backend():
 
 
 async def test_workers_report_their_addresses_and_exit_on_stop():
-    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as pool:
+    async with start_workers(LocalHost(2), 2, LIMIT) as pool:
         addresses = {}
         for _ in range(2):
             member, message = await pool.receive()
@@ -41,20 +41,20 @@ async def test_workers_report_their_addresses_and_exit_on_stop():
 async def test_the_run_key_is_required_and_not_exposed():
     """Other users of this machine can read command lines, and some can read environments."""
     host = LocalHost(1)
-    async with start_workers(host, 1, LIMIT, "00ff") as pool:
+    async with start_workers(host, 1, LIMIT) as pool:
         member, ready = await pool.receive()
         process = psutil.Process(member.process.pid)
         assert host.network.key not in " ".join(process.cmdline())
         assert host.network.key not in repr(process.environ())
         outsider = await Raw.dial(ready.address)
         with closing(outsider.stream):
-            await outsider.send(encode_preface(), hello("worker-1", cluster="laminar-shuffle-00ff"))
+            await outsider.send(encode_preface(), hello("worker-1", cluster="laminar-shuffle"))
             (close_frame,) = await outsider.frames()
         assert "offers no key" in control.decode_close(close_frame.body_bytes()).reason
 
 
 async def test_exiting_the_context_kills_all_workers():
-    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as pool:
+    async with start_workers(LocalHost(2), 2, LIMIT) as pool:
         members = pool.slots
     assert [member.process.process.returncode for member in members] == [-signal.SIGKILL] * 2
 
@@ -104,7 +104,7 @@ async def test_writing_to_a_dead_worker_does_not_raise():
 
 
 async def test_a_restarted_slot_has_a_new_incarnation():
-    async with start_workers(LocalHost(2), 2, LIMIT, "00ff") as pool:
+    async with start_workers(LocalHost(2), 2, LIMIT) as pool:
         first = pool.slots[0]
         first.process.kill("was in the way")
         while not isinstance((event := await pool.receive())[1], Exited):

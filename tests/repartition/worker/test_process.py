@@ -78,7 +78,7 @@ def test_an_error_caused_by_the_data_is_an_input_failure():
 @pytest.mark.slow
 async def test_workers_exchange_rows_larger_than_the_usual_frame():
     size = ShuffleConfig().max_frame_bytes + 1
-    config = shuffle_config("12ab", "00" * 16, divide(64 << 20, 2))
+    config = shuffle_config("00" * 16, divide(64 << 20, 2))
     async with (
         ShuffleReceiver.bind("b", "127.0.0.1:0", config=config) as receiver,
         ShuffleSender("a", config=config) as sender,
