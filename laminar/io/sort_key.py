@@ -1,4 +1,4 @@
-"""Sort keys of ``--sort-by``: columns, each with a direction and a null order, as in SQL."""
+"""Sort keys of ``--sort-by``: columns, each with a direction and a null order."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ def register(add: Adder) -> None:
     )
     run.add_argument("file", metavar="FILE", help="Python file that defines `job`")
     run.add_argument(
-        "--workers", type=int, metavar="N", help="worker processes (default: one per core)"
+        "--workers", type=int, metavar="N", help="worker processes (default: up to one per core)"
     )
     run.add_argument(
         "--store",
