@@ -14,7 +14,7 @@ from laminar.admin.overview import Overview
 from laminar.admin.page import live_page
 from laminar.admin.watch_stream import EVENTS, Watchers
 from laminar.errors import ClosedError
-from laminar.support.watching import Watcher
+from laminar.support.watching import Wakeup, Watcher
 
 INTERVAL_S: Final = 1.0
 """Interval between the overviews sent to each watcher."""
@@ -36,7 +36,7 @@ class Dashboard:
         """The overview shared by all watchers until the next refresh."""
         self._watchers: set[Watcher[Overview]] = set()
         self._timer: asyncio.TimerHandle | None = None
-        self._left = anyio.Event()
+        self._left = Wakeup()
 
     def record(self) -> Overview:
         """Take a sample now."""
@@ -48,7 +48,6 @@ class Dashboard:
         self._refresh()
         with anyio.move_on_after(CLOSE_TIMEOUT_S):
             while self._watchers:
-                self._left = anyio.Event()
                 await self._left.wait()
 
     def table(self, watchers: Watchers) -> list[web.RouteDef]:
@@ -101,7 +100,7 @@ class Dashboard:
             yield watcher
         finally:
             self._watchers.discard(watcher)
-            self._left.set()
+            self._left.notify()
 
     def _refresh(self) -> None:
         """Invalidate the overview and wake the watchers; repeats while there are any."""

@@ -20,6 +20,7 @@ from laminar.errors import ProtocolError, StreamBrokenError, StreamError
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom
 from laminar.net.stream import ByteStream, remote_addr
+from laminar.support.watching import Wakeup
 from laminar.wire import control
 from laminar.wire.close_frame import close_frame
 from laminar.wire.frames import KIND_NAMES, Frame, FrameDecoder, Kind, encode_frame
@@ -73,13 +74,13 @@ class BusConnection:
         """Pending PING and PONG frames, sent ahead of the queue."""
         self._first = first
         self._closing = False
-        self._wake: anyio.Event | None = None
+        self._writer = Wakeup()
 
     def try_send(self, frame: bytes) -> bool:
         """Queue ``frame``; return ``False`` if the queue is full."""
         if not self.queue.put(frame, len(frame)):
             return False
-        self._wake_writer()
+        self._writer.notify()
         return True
 
     def probe_host(self, now: float) -> bool:
@@ -96,7 +97,7 @@ class BusConnection:
     def close(self) -> None:
         """Flush the queue, send CLOSE, and wait for the peer to disconnect."""
         self._closing = True
-        self._wake_writer()
+        self._writer.notify()
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -146,13 +147,13 @@ class BusConnection:
     def _on_sign(self, frame: Frame) -> None:
         if frame.kind == Kind.PING:
             self._signs.add(Kind.PONG)
-            self._wake_writer()
+            self._writer.notify()
         elif frame.kind != Kind.PONG:
             raise ProtocolError("order", f"{KIND_NAMES[frame.kind]} on the bus")
 
     def _ping(self) -> None:
         self._signs.add(Kind.PING)
-        self._wake_writer()
+        self._writer.notify()
 
     async def _write(self) -> None:
         try:
@@ -168,16 +169,10 @@ class BusConnection:
                 elif self._closing:
                     break
                 else:
-                    self._wake = wake = anyio.Event()
-                    await wake.wait()
+                    await self._writer.wait()
             await self._stream.send_vectored([close_frame("the node has left")])
             await self._stream.send_eof()
         except StreamError:
             self._stream.close()  # the reader notices, and ends the connection
         finally:
             self.drained.set()
-
-    def _wake_writer(self) -> None:
-        if self._wake is not None:
-            self._wake.set()
-            self._wake = None

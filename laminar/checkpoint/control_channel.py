@@ -35,6 +35,7 @@ from laminar.errors import (
 )
 from laminar.model import Epoch, NodeId
 from laminar.node.node import Node
+from laminar.support.watching import Wakeup
 
 _log = logging.getLogger(__name__)
 
@@ -75,7 +76,7 @@ class ControlChannel:
         """The cancel scope of this node's term as coordinator."""
         self._released = anyio.Event()
         """Set when the local coordinator has announced the job's end or stepped down."""
-        self._updated = anyio.Event()
+        self._updated = Wakeup()
         self._repeat_at = -inf
         """The time of the next retransmission."""
 
@@ -104,8 +105,7 @@ class ControlChannel:
 
     def changed(self) -> None:
         """Wake the tasks that wait for a state change."""
-        self._updated.set()
-        self._updated = anyio.Event()
+        self._updated.notify()
 
     def set_nodes(self, nodes: Iterable[NodeId]) -> None:
         """Set the participants to ``nodes``."""

@@ -19,6 +19,7 @@ from laminar.checkpoint.records import Checkpoint, Record
 from laminar.config import JobConfig
 from laminar.errors import AlreadyExistsError, CorruptObjectError, LaminarError, StoreError
 from laminar.model import NodeId
+from laminar.support.watching import Wakeup
 
 _log = logging.getLogger(__name__)
 
@@ -54,11 +55,11 @@ class CoordinatorDriver:
         self._orders: Orders | None = None
         self._number = 0
         self._repeat_at = -inf
-        self._woken = anyio.Event()
+        self._woken = Wakeup()
 
     def wake(self) -> None:
         """Wake the driver after an input to the coordinator."""
-        self._woken.set()
+        self._woken.notify()
 
     async def run(self) -> None:
         """Coordinate until the job has ended and all nodes are notified.
@@ -90,7 +91,6 @@ class CoordinatorDriver:
                 continue
             if core.over is not None:
                 until = min(until, now + SHUTDOWN_TIMEOUT_S)
-            self._woken = anyio.Event()
             with anyio.move_on_after(min(core.wake_at, self._repeat_at, until) - now):
                 await self._woken.wait()
 

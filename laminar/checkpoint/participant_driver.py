@@ -20,6 +20,7 @@ from laminar.errors import ConfigError
 from laminar.model import CheckpointId, Epoch, NodeId
 from laminar.state.snapshot import Captured, Json, NodeSnapshot
 from laminar.storage.store import Store
+from laminar.support.watching import Wakeup
 
 Commit = Callable[[Sequence[Json]], object]
 Overtake = Callable[[CheckpointId], Coroutine[Any, Any, None]]
@@ -64,12 +65,11 @@ class ParticipantDriver:
         self._unread: set[str] = set()
         """Exchanges whose source has not been read to its end."""
         self._orders = Orders(epoch=epoch)
-        self._updated = anyio.Event()
+        self._updated = Wakeup()
         self._turns: dict[str, anyio.Lock] = {}
 
     def _changed(self) -> None:
-        self._updated.set()
-        self._updated = anyio.Event()
+        self._updated.notify()
         self._notify()
 
     # -- what to report ------------------------------------------------------------------------

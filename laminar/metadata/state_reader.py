@@ -12,6 +12,7 @@ import anyio
 from laminar.metadata.messages import Changes, Follow, Get, Page, Scan
 from laminar.metadata.state import MetadataState
 from laminar.metadata.store import Item
+from laminar.support.watching import Wakeup
 
 FOLLOW_S: Final = 5.0
 """Maximum duration of a long poll."""
@@ -28,13 +29,11 @@ class StateReader:
 
     def __init__(self, state: MetadataState) -> None:
         self._state = state
-        self._updated: anyio.Event | None = None
+        self._updated = Wakeup()
 
     def changed(self) -> None:
         """Wake the pending long polls."""
-        if self._updated is not None:
-            self._updated.set()
-            self._updated = None
+        self._updated.notify()
 
     async def answer(self, request: Get | Scan | Follow) -> Page | Changes:
         """Serve a read, or wait for changes to serve a long poll."""
@@ -46,7 +45,6 @@ class StateReader:
             return self._page(request)
         with anyio.move_on_after(FOLLOW_S * request.waits):
             while state.updates(request.prefix, request.after) == []:
-                self._updated = self._updated or anyio.Event()
                 await self._updated.wait()
         return self._recent(request)
 

@@ -20,6 +20,25 @@ K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 
 
+class Wakeup:
+    """Wakes the tasks that wait at this moment. Unlike an event, it does not stay set."""
+
+    def __init__(self) -> None:
+        self._event: anyio.Event | None = None
+
+    def notify(self) -> None:
+        """Wake the waiting tasks, if there are any."""
+        if self._event is not None:
+            self._event.set()
+            self._event = None
+
+    async def wait(self) -> None:
+        """Wait for the next :meth:`notify`."""
+        if self._event is None:
+            self._event = anyio.Event()
+        await self._event.wait()
+
+
 class Watcher(Generic[T]):
     """The iterator of one watch. All calls come from one event loop."""
 
@@ -27,15 +46,13 @@ class Watcher(Generic[T]):
         """``take`` returns the next event, or ``None`` if none is pending."""
         self._take = take
         self._closed = False
-        self._wake: anyio.Event | None = None
+        self._wakeup = Wakeup()
         self._slice = TimeSlice()
         refuse_after_fork(self, "watch")
 
     def wake(self) -> None:
         """Signal that an event may be pending."""
-        if self._wake is not None:
-            self._wake.set()
-            self._wake = None
+        self._wakeup.notify()
 
     def close(self) -> None:
         """Close the iterator: readers get :class:`~laminar.errors.ClosedError`."""
@@ -58,9 +75,7 @@ class Watcher(Generic[T]):
             change = self._take()
             if change is not None:
                 return change
-            if self._wake is None:
-                self._wake = anyio.Event()
-            await self._wake.wait()
+            await self._wakeup.wait()
 
 
 class Watchers(Generic[K, T]):

@@ -14,6 +14,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.stream import SendBuffer
+from laminar.support.watching import Wakeup
 from laminar.testing.faults import Fault, Faults
 from laminar.testing.pipe import Pipe
 from laminar.testing.trace import TraceValue
@@ -60,8 +61,8 @@ class SimulatedStream:
         """The connection is reset after this many bytes, counting both directions."""
         self.closed = False
         self._finished = False
-        self._receiving: anyio.Event | None = None
-        self._sending: anyio.Event | None = None
+        self._receiving = Wakeup()
+        self._sending = Wakeup()
 
     # -- ByteStream interface ------------------------------------------------------------
 
@@ -74,7 +75,7 @@ class SimulatedStream:
             if still or not self.outgoing.room:
                 if not still:
                     self.host.network.note("full_buffer")
-                await self._wait_to_send()
+                await _wait(self._sending, self.incoming.next_reset())
             else:
                 rest = rest[self._send_some(rest, anyio.current_time()) :]
             if rest:
@@ -135,9 +136,8 @@ class SimulatedStream:
 
     def wake(self) -> None:
         """Wake blocked calls so that they recheck their condition."""
-        for event in (self._receiving, self._sending):
-            if event is not None:
-                event.set()
+        self._receiving.notify()
+        self._sending.notify()
 
     # -- internals -----------------------------------------------------------------------
 
@@ -181,31 +181,20 @@ class SimulatedStream:
             network.note("reset")
             self.reset()
 
-    async def _wait_to_send(self) -> None:
-        self._sending = anyio.Event()
-        try:
-            await _wait(self._sending, self.incoming.next_reset())
-        finally:
-            self._sending = None
-
     async def _wait_to_receive(self, now: float) -> None:
         deadline = inf if self.host.paused else self.incoming.next_event()
         if now < deadline < inf:
             self.host.network.note("delay")
-        self._receiving = anyio.Event()
-        try:
-            await _wait(self._receiving, deadline)
-        finally:
-            self._receiving = None
+        await _wait(self._receiving, deadline)
 
 
-async def _wait(event: anyio.Event, deadline: float) -> None:
-    """Wait for ``event``, until ``deadline`` at the latest."""
+async def _wait(wakeup: Wakeup, deadline: float) -> None:
+    """Wait for ``wakeup``, until ``deadline`` at the latest."""
     if deadline == inf:
-        await event.wait()
+        await wakeup.wait()
     else:
         with anyio.CancelScope(deadline=deadline):
-            await event.wait()
+            await wakeup.wait()
 
 
 class SimulatedListener:
@@ -216,7 +205,7 @@ class SimulatedListener:
         self._addr = addr
         self._backlog: deque[SimulatedStream] = deque()
         self._closed = False
-        self._accepting: anyio.Event | None = None
+        self._accepting = Wakeup()
 
     @property
     def local_addr(self) -> str:
@@ -230,7 +219,6 @@ class SimulatedListener:
                 raise StreamClosedError(f"the listener at {self._addr} was closed")
             if self._backlog and not self._host.standing_still(busy=True):
                 return self._backlog.popleft()
-            self._accepting = anyio.Event()
             await self._accepting.wait()
 
     def close(self) -> None:
@@ -251,5 +239,4 @@ class SimulatedListener:
 
     def wake(self) -> None:
         """Wake blocked calls so that they recheck their condition."""
-        if self._accepting is not None:
-            self._accepting.set()
+        self._accepting.notify()

@@ -15,6 +15,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr
+from laminar.support.watching import Wakeup
 from laminar.testing.datagrams import DatagramWeather
 
 RECEIVE_BUFFER_DATAGRAMS = 1024
@@ -29,7 +30,7 @@ class SimulatedDatagramSocket:
         self._addr = addr
         self._closed = False
         self._arriving: list[tuple[float, int, str, bytes]] = []
-        self._wake = anyio.Event()
+        self._wake = Wakeup()
 
     @property
     def local_addr(self) -> str:
@@ -50,7 +51,6 @@ class SimulatedDatagramSocket:
             if self._arriving and self._arriving[0][0] <= anyio.current_time():
                 _, _, source, datagram = heapq.heappop(self._arriving)
                 return source, datagram
-            self._wake = anyio.Event()
             deadline = self._arriving[0][0] if self._arriving else float("inf")
             with anyio.CancelScope(deadline=deadline):
                 await self._wake.wait()
@@ -59,13 +59,13 @@ class SimulatedDatagramSocket:
         """Close immediately."""
         self._closed = True
         self._network.unbind(self)
-        self._wake.set()
+        self._wake.notify()
 
     def deliver(self, when: float, order: int, source: str, datagram: bytes) -> None:
         """Schedule a datagram to arrive at the given time."""
         if len(self._arriving) < RECEIVE_BUFFER_DATAGRAMS:
             heapq.heappush(self._arriving, (when, order, source, datagram))
-            self._wake.set()
+            self._wake.notify()
 
     def _check_open(self) -> None:
         if self._closed:

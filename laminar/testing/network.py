@@ -23,6 +23,7 @@ import anyio
 
 from laminar.errors import StreamBrokenError
 from laminar.net.address import parse_addr
+from laminar.support.watching import Wakeup
 from laminar.testing.connection import SimulatedListener, SimulatedStream
 from laminar.testing.faults import NO_FAULTS, Fault, FaultCounts, Faults
 from laminar.testing.pipe import Path, Pipe
@@ -51,7 +52,7 @@ class SimulatedNetwork:
         self._paths: dict[tuple[str, str], Path] = {}
         self._listeners: dict[str, SimulatedListener] = {}
         self._streams: dict[SimulatedStream, None] = {}  # in order, unlike a set
-        self._healed: anyio.Event | None = None
+        self._healed = Wakeup()
         self._connections = 0
         self._port = FIRST_PORT
 
@@ -171,12 +172,7 @@ class SimulatedNetwork:
             held_up = [way.holds_up(self.note) for way in ways]
             if not any(held_up) and not near.standing_still(busy=True):
                 return
-            await self._wait_for_repairs()
-
-    async def _wait_for_repairs(self) -> None:
-        if self._healed is None:
-            self._healed = anyio.Event()
-        await self._healed.wait()
+            await self._healed.wait()
 
     def _join(
         self, near: SimulatedHost, far: SimulatedHost, listener: SimulatedListener
@@ -238,9 +234,7 @@ class SimulatedNetwork:
 
     def wake_all(self) -> None:
         """Wake all blocked calls so that they recheck their condition."""
-        if self._healed is not None:
-            self._healed.set()
-            self._healed = None
+        self._healed.notify()
         for stream in list(self._streams):
             stream.wake()
         for listener in self._listeners.values():
