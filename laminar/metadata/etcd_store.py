@@ -14,7 +14,6 @@ import anyio
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.messages import (
     LEASE_NOT_FOUND,
-    OUT_OF_RANGE,
     Json,
     data_of,
     header,
@@ -24,6 +23,7 @@ from laminar.cluster.etcd.messages import (
     result,
     text,
 )
+from laminar.cluster.etcd.snapshot import read_range
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.cluster.etcd.version import check_layout
 from laminar.config import EtcdConfig, MetadataConfig
@@ -98,10 +98,13 @@ class EtcdMetadata:
         self._tasks.cancel_scope.cancel()
         await leave(self._stack, exc)
 
-    async def _call(self, method: str, request: Json) -> Json:
+    async def _check_layout(self) -> None:
         if not self._layout_checked:  # on first use, because opening the store needs no etcd
             await check_layout(self._client, self._etcd.prefix)
             self._layout_checked = True
+
+    async def _call(self, method: str, request: Json) -> Json:
+        await self._check_layout()
         return await self._client.call(method, request)
 
     # -- reading ----------------------------------------------------------------------------------
@@ -119,27 +122,11 @@ class EtcdMetadata:
 
     async def _read_all(self, prefix: str) -> tuple[tuple[int, int], dict[str, Item]]:
         """Return etcd's cluster id and revision, and a snapshot of the keys at that revision."""
-        while True:
-            try:
-                return await self._read_pages(prefix)
-            except KvRefusedError as error:
-                if error.code != OUT_OF_RANGE:  # compacted between two pages
-                    raise
-
-    async def _read_pages(self, prefix: str) -> tuple[tuple[int, int], dict[str, Item]]:
-        request: Json = {**self._layout.range(prefix), "limit": str(self._etcd.page_keys_max)}
-        found: dict[str, Item] = {}
-        position = 0, 0
-        while True:
-            answer = await self._call("kv/range", request)
-            entries = objects_of(answer, "kvs")
-            found |= items(self._layout, entries)
-            if "revision" not in request:
-                position = header(answer)
-                request["revision"] = str(position[1])
-            if not answer.get("more") or not entries:
-                return position, found
-            request["key"] = text(data_of(entries[-1], "key") + b"\0")
+        await self._check_layout()
+        answer = await read_range(
+            self._client, self._layout.range(prefix), self._etcd.page_keys_max
+        )
+        return header(answer), items(self._layout, objects_of(answer, "kvs"))
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Update]]:

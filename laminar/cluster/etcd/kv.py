@@ -6,6 +6,7 @@ import random
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import asdict
 from typing import Final, Self
 
 import anyio
@@ -175,18 +176,8 @@ class EtcdKv:
 
     def statistics(self) -> EtcdStatistics:
         """Return a snapshot of the counters."""
-        counters = self._counters
-        return EtcdStatistics(
-            up=counters.up,
-            keys=len(self._slot),
-            watches=len(self._watches),
-            attempts_failed=counters.attempts_failed,
-            renewals_failed=counters.renewals_failed,
-            leases_lost=counters.leases_lost,
-            watch_restarts=counters.watch_restarts,
-            rereads=counters.rereads,
-            strange_keys=counters.strange_keys,
-        )
+        counters = asdict(self._counters)
+        return EtcdStatistics(keys=len(self._slot), watches=len(self._watches), **counters)
 
     def _renew_lease(self) -> None:
         """Renew the lease if it is due; called while the event loop is blocked."""

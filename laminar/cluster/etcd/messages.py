@@ -45,8 +45,6 @@ class Page:
     store: int
     revision: int
     changes: tuple[Change, ...]
-    more: bytes | None
-    """The first key of the next page, if there is one."""
     unrecognized: int
     """Keys that no node wrote through Laminar."""
 
@@ -144,8 +142,7 @@ def page(message: Json, layout: Layout) -> Page:
     store, revision = header(message)
     entries = objects_of(message, "kvs")
     changes, unrecognized = _changes(((False, entry) for entry in entries), layout)
-    more = data_of(entries[-1], "key") + b"\0" if message.get("more") and entries else None
-    return Page(store, revision, changes, more, unrecognized)
+    return Page(store, revision, changes, unrecognized)
 
 
 def parse_watch_response(message: Json, layout: Layout) -> WatchResponse:

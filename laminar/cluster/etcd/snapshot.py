@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.layout import Layout
-from laminar.cluster.etcd.messages import OUT_OF_RANGE, Change, Json, Page, page, text
+from laminar.cluster.etcd.messages import (
+    OUT_OF_RANGE,
+    Json,
+    Page,
+    data_of,
+    header,
+    objects_of,
+    page,
+    text,
+)
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.errors import KvRefusedError
 
@@ -16,29 +25,31 @@ async def read_all(
 
     Raises as :meth:`EtcdClient.call` does.
     """
+    start, end = layout.everything
+    bounds = {"key": text(start), "range_end": text(end)}
+    found = page(await read_range(client, bounds, page_keys), layout)
+    counters.strange_keys += found.unrecognized
+    return found
+
+
+async def read_range(client: EtcdClient, bounds: Json, page_keys: int) -> Json:
+    """A range response with all keys within ``bounds``, at one revision."""
     while True:
         try:
-            found = await _read(client, layout, page_keys)
+            return await _read_pages(client, {**bounds, "limit": str(page_keys)})
         except KvRefusedError as error:
             # The revision was compacted between two pages: retry at the current one.
             if error.code != OUT_OF_RANGE:
                 raise
-        else:
-            counters.strange_keys += found.unrecognized
-            return found
 
 
-async def _read(client: EtcdClient, layout: Layout, page_keys: int) -> Page:
-    start, end = layout.everything
-    request: Json = {"key": text(start), "range_end": text(end), "limit": str(page_keys)}
-    changes: list[Change] = []
-    unrecognized = 0
-    while True:
-        found = page(await client.call("kv/range", request), layout)
-        changes += found.changes
-        unrecognized += found.unrecognized
-        # Pin the first page's revision: the headers of later pages may be newer.
-        revision = int(request.setdefault("revision", str(found.revision)))
-        if found.more is None:
-            return Page(found.store, revision, tuple(changes), None, unrecognized)
-        request["key"] = text(found.more)
+async def _read_pages(client: EtcdClient, request: Json) -> Json:
+    first = answer = await client.call("kv/range", request)
+    # Pin the first page's revision: the headers of later pages may be newer.
+    request["revision"] = str(header(first)[1])
+    entries = objects_of(first, "kvs")
+    while answer.get("more") and objects_of(answer, "kvs"):
+        request["key"] = text(data_of(entries[-1], "key") + b"\0")
+        answer = await client.call("kv/range", request)
+        entries += objects_of(answer, "kvs")
+    return {**first, "kvs": entries}

@@ -40,11 +40,11 @@ def test_page_is_parsed():
         ],
     }
     changes = (Change(("a", "k"), "1", 5), Change(("b", "e"), "", 5))
-    assert page(message, LAYOUT) == Page(7, 12, changes, b"/l/b/z\0", unrecognized=2)
+    assert page(message, LAYOUT) == Page(7, 12, changes, unrecognized=2)
 
 
 def test_omitted_fields_have_defaults():
-    assert page({"header": {"cluster_id": "7"}}, LAYOUT) == Page(7, 0, (), None, 0)
+    assert page({"header": {"cluster_id": "7"}}, LAYOUT) == Page(7, 0, (), 0)
     wanted = WatchResponse(
         0, 0, created=False, ended=False, partial=False, changes=(), unrecognized=0
     )
