@@ -19,6 +19,7 @@ from laminar.config import ADMIN_ADDR, AdminConfig
 from laminar.config.secret_file import read_secret
 from laminar.errors import ClosedError, ConfigError
 from laminar.net.address import format_addr, parse_addr, reaches_beyond_loopback
+from laminar.net.tasks import closed_on_error
 from laminar.net.tcp import listening_socket
 
 _BUSY_BODY: Final = b'{"error":"too many connections"}\n'
@@ -79,7 +80,7 @@ class HttpServer:
         except RuntimeError as error:
             raise ConfigError("the admin server runs on asyncio only, not on trio") from error
         sock = await listening_socket(self._listen)
-        try:
+        with closed_on_error(sock):
             self._local_addr = format_addr(*sock.getsockname()[:2])
             local = not reaches_beyond_loopback(self._local_addr)
             if not local and not self._config.allow_remote:
@@ -90,9 +91,6 @@ class HttpServer:
             self._runner = runner = self._make_runner(local)
             await runner.setup()
             self._server = await loop.create_server(self._accept, sock=sock)
-        except BaseException:
-            sock.close()
-            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -38,7 +38,7 @@ from laminar.errors import (
     StoreError,
 )
 from laminar.model import NodeId
-from laminar.net.tasks import leave
+from laminar.net.tasks import closed_on_error, leave
 from laminar.storage.local.disk import FolderDisk
 
 _RETRY_S: Final = 1.0
@@ -121,14 +121,11 @@ class ReplicatedLog:
         process, and :class:`~laminar.errors.CorruptObjectError` when it has lost data.
         """
         disk = await anyio.to_thread.run_sync(FolderDisk, self._folder)
-        try:
+        with closed_on_error(disk):
             name = secrets.token_hex(6)
             self._storage = await anyio.to_thread.run_sync(
                 ReplicaStorage, disk, self._node, name, self._check
             )
-        except BaseException:
-            disk.close()
-            raise
         self._stack.callback(disk.close)
         self._lifecycle = Lifecycle(
             self._storage.replica,

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import anyio
 
+from laminar.net.tasks import closed_on_error
 from laminar.support.forks import open_private
 
 ATTEMPT_DELAY_S: Final = 0.25
@@ -76,7 +77,7 @@ async def connect_first(targets: Iterable[Target]) -> socket.socket:
 
 async def _connect(target: Target) -> socket.socket:
     sock = open_private(lambda: socket.socket(target.family, socket.SOCK_STREAM))
-    try:
+    with closed_on_error(sock):
         sock.setblocking(False)
         code = sock.connect_ex(target.address)
         if code in (errno.EINPROGRESS, errno.EWOULDBLOCK):
@@ -84,7 +85,4 @@ async def _connect(target: Target) -> socket.socket:
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code != 0:
             raise OSError(code, os.strerror(code))
-    except BaseException:
-        sock.close()
-        raise
     return sock

@@ -1,9 +1,11 @@
-"""Helpers to exit the contexts that an object owns from its own ``__aexit__``."""
+"""Helpers to release what an object owns, from its ``__aexit__`` or after a failed start."""
 
 from __future__ import annotations
 
 import sys
-from contextlib import AsyncExitStack
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
+from typing import Any
 
 import anyio
 
@@ -35,6 +37,16 @@ async def leave_with(stack: AsyncExitStack, error: BaseException | None) -> None
     except BaseException as raised:
         if raised.__context__ is raised:
             raised.__context__ = None
+        raise
+
+
+@contextmanager
+def closed_on_error(resource: Any) -> Iterator[None]:
+    """Close ``resource`` if the block fails or is cancelled."""
+    try:
+        yield
+    except BaseException:
+        resource.close()
         raise
 
 

@@ -25,6 +25,7 @@ from laminar.net.happy_eyeballs import Target, connect_first
 from laminar.net.link_failure import NameLookupError
 from laminar.net.selector import encode_selector
 from laminar.net.stream import SendBuffer
+from laminar.net.tasks import closed_on_error
 from laminar.support.forks import no_fork, open_private
 
 IOV_MAX = 1024
@@ -149,7 +150,7 @@ class TcpStream:
             if self.stalled_at() is not None:  # a FIN would wait behind the dropped data
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             self._closed = True
-            _close(self._socket)
+            close_socket(self._socket)
 
     async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
         self._calls = 0
@@ -169,7 +170,8 @@ class TcpStream:
         return StreamBrokenError(f"the connection broke: {error}")
 
 
-def _close(sock: socket.socket) -> None:
+def close_socket(sock: socket.socket) -> None:
+    """Close ``sock``, and wake the tasks that wait for it."""
     anyio.notify_closing(sock)
     with no_fork():
         sock.close()
@@ -250,7 +252,7 @@ class TcpListener:
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            _close(self._socket)
+            close_socket(self._socket)
 
     async def _wait(self) -> None:
         try:
@@ -278,11 +280,8 @@ class TcpNetwork:
         except OSError as error:
             raise StreamBrokenError(f"cannot connect to {addr}: {error}") from error
         if selector := encode_selector(shard_of(addr)):
-            try:
+            with closed_on_error(stream):
                 await stream.send_vectored([selector])
-            except BaseException:
-                stream.close()
-                raise
         return stream
 
     async def listen(self, addr: str) -> TcpListener:
@@ -336,13 +335,10 @@ def no_free_port(listen: str) -> StreamBrokenError:
 
 def _listen(family: int, address: tuple[str, int], *, reuse: bool) -> socket.socket:
     sock = open_private(lambda: socket.socket(family, socket.SOCK_STREAM))
-    try:
+    with closed_on_error(sock):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuse)
         sock.bind(address)
         sock.listen(BACKLOG)  # two sockets may bind one port, but only one can listen
-    except OSError:
-        sock.close()
-        raise
     return sock
 
 

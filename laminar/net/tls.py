@@ -14,6 +14,7 @@ from __future__ import annotations
 import secrets
 import ssl
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, cast
 
@@ -37,6 +38,7 @@ from laminar.net.stream import (
     remote_addr,
     stalled_at,
 )
+from laminar.net.tasks import closed_on_error
 from laminar.support.reloading import ReloadStatistics
 
 if TYPE_CHECKING:  # cryptography is slow to import, and only TLS needs it
@@ -91,11 +93,8 @@ class TlsStream:
                 return
             if self._closed:
                 raise StreamClosedError("the connection was closed on this side")
-            try:
+            with closed_on_error(self):  # an interrupted handshake cannot be resumed
                 await self._handshake()
-            except BaseException:
-                self.close()  # an interrupted handshake cannot be resumed
-                raise
 
     async def _handshake(self) -> None:
         while True:
@@ -110,7 +109,8 @@ class TlsStream:
                 await self._flush()
                 await self._feed()
             except ssl.SSLError as error:
-                await self._send_alert()
+                with suppress(StreamError):  # the peer has already disconnected
+                    await self._flush()  # the alert
                 raise _untrusted(error) from error
 
     def _write_key(self) -> None:
@@ -119,13 +119,6 @@ class TlsStream:
         key = secrets.token_bytes(KEY_BYTES)
         self._tls.write(key)
         self._encryptor = RecordEncryptor(key)
-
-    async def _send_alert(self) -> None:
-        """Send the pending TLS alert, on a best-effort basis."""
-        try:
-            await self._flush()
-        except StreamError:
-            return  # the peer has already disconnected
 
     @property
     def uris(self) -> frozenset[str]:
@@ -156,7 +149,7 @@ class TlsStream:
             self.close()
             raise _broken(error) from error
 
-    async def _send_records(self, chunks: Iterable[memoryview]) -> None:
+    async def _send_records(self, chunks: Iterable[SendBuffer]) -> None:
         try:
             for chunk in chunks:
                 await self._inner.send_vectored([chunk])
@@ -261,11 +254,7 @@ class TlsStream:
     async def _flush(self) -> None:
         """Send all pending ciphertext."""
         if self._outgoing.pending:
-            try:
-                await self._inner.send_vectored([self._outgoing.read()])
-            except BaseException:
-                self.close()  # part of a record may be sent
-                raise
+            await self._send_records([self._outgoing.read()])
 
     async def _feed(self) -> None:
         """Receive more to decrypt."""

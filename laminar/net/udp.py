@@ -14,8 +14,9 @@ from anyio.lowlevel import checkpoint
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, ip_of, is_unspecified, parse_addr, shard_addr, shard_of
 from laminar.net.selector import encode_selector, split_datagram
-from laminar.net.tcp import resolve
-from laminar.support.forks import no_fork, open_private
+from laminar.net.tasks import closed_on_error
+from laminar.net.tcp import close_socket, resolve
+from laminar.support.forks import open_private
 
 DATAGRAM_BYTES_MAX = 65535
 
@@ -122,9 +123,7 @@ class UdpSocket:
         if not self._closed:
             self._closed = True
             for sock in {self._socket, self._inbox}:
-                anyio.notify_closing(sock)
-                with no_fork():
-                    sock.close()
+                close_socket(sock)
 
     def _take(self) -> tuple[str, bytes]:
         """Receive the next raw datagram, with its source address."""
@@ -156,14 +155,11 @@ class UdpNetwork:
         family, target = (await resolve(addr, socket.SOCK_DGRAM))[0]
         try:
             sock = open_private(lambda: socket.socket(family, socket.SOCK_DGRAM))
+            with closed_on_error(sock):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+                sock.bind(target)
+                return UdpSocket(sock)
         except OSError as error:
-            raise StreamBrokenError(f"cannot bind to {addr}: {error}") from error
-        try:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
-            sock.bind(target)
-            return UdpSocket(sock)
-        except OSError as error:
-            sock.close()
             raise StreamBrokenError(f"cannot bind to {addr}: {error}") from error
 
     async def resolve(self, addr: str) -> list[str]:

@@ -30,7 +30,7 @@ from laminar.model import NodeId
 from laminar.net.address import listen_addrs, reaches_beyond_loopback
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, Listener, Network, remote_host, stalled_at
-from laminar.net.tasks import leave
+from laminar.net.tasks import closed_on_error, leave
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork, certified
 from laminar.security.keyring import Keyring
@@ -123,12 +123,9 @@ class Acceptor:
 
     async def __aenter__(self) -> Self:
         listener = await self._network.listen(self._addr)
-        try:
+        with closed_on_error(listener):
             self._check_exposure(listener.local_addr)
             tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        except BaseException:
-            listener.close()
-            raise
         self._listener = listener
         self._tasks = tasks
         return self

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 import anyio
@@ -26,8 +27,6 @@ def close_frame(reason: str) -> bytes:
 
 async def send_close_frame(stream: ByteStream, frame: bytes) -> None:
     """Send the final frame to the peer, on a best-effort basis."""
-    with anyio.move_on_after(LAST_FRAME_TIMEOUT_S):
-        try:
-            await stream.send_vectored([frame])
-        except StreamError:
-            return  # the peer will see the end of the stream instead
+    # After an error, the peer sees the end of the stream instead.
+    with anyio.move_on_after(LAST_FRAME_TIMEOUT_S), suppress(StreamError):
+        await stream.send_vectored([frame])

@@ -35,7 +35,7 @@ from laminar.errors import (
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.address import ip_version, is_unspecified, parse_addr
 from laminar.net.datagram import DatagramNetwork, DatagramSocket
-from laminar.net.tasks import leave
+from laminar.net.tasks import closed_on_error, leave
 from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer, SealStatistics
 from laminar.security.keyring import Keyring
@@ -129,7 +129,7 @@ class GossipAgent(KeyMethods):
         if self._socket is not None:
             raise ClosedError("a GossipAgent can be entered only once")
         self._socket = sock = await self._network.bind(self._listen)
-        try:
+        with closed_on_error(sock):
             # A simulation has a single thread and a virtual clock.
             clock = thread_clock() if isinstance(sock, UdpSocket) else anyio.current_time
             self._core = shared = SharedCore(self._make_core(sock.local_addr, clock()), clock)
@@ -140,9 +140,6 @@ class GossipAgent(KeyMethods):
                     core.announce(GUEST_KEY, "1", clock())
             self._wake, self._unresolved = anyio.Event(), anyio.Event()
             tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        except BaseException:
-            sock.close()
-            raise
         if isinstance(sock, UdpSocket):
             sock.send_from(self._advertise or sock.local_addr)
             self._backup = BackupDriver(shared, sock, self._config, self._errors)

@@ -31,6 +31,7 @@ from laminar.hosting.clusters.resources import (
     workers_that_fit,
 )
 from laminar.hosting.cores import Sizer
+from laminar.net.tasks import closed_on_error
 
 CONNECT_S: Final = 10.0
 RETURN_S: Final = 30.0
@@ -144,18 +145,14 @@ class DaskCluster:
         self._reservations: Mapping[str, Mapping[str, Resources]] = {}
         """See ``dask_agent.reservations``; from the time when the tasks were ``_processing``."""
         self._usable_at = time.monotonic()
-        try:
-            with self._connected():
-                if self._choose_size() and not patience.is_elastic:
-                    patience.wait_for(self._choose_size)
-                names = [
-                    worker_address
-                    for worker_address in self._workers()
-                    if not worker_address.startswith("inproc:")
-                ]
-        except BaseException:
-            self.close()
-            raise
+        with closed_on_error(self), self._connected():
+            if self._choose_size() and not patience.is_elastic:
+                patience.wait_for(self._choose_size)
+            names = [
+                worker_address
+                for worker_address in self._workers()
+                if not worker_address.startswith("inproc:")
+            ]
         by_host = {
             worker_address.rpartition(":")[0]: worker_address
             for worker_address in (name.split("://")[-1] for name in names)

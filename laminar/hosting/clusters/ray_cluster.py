@@ -32,6 +32,7 @@ from laminar.hosting.clusters.resources import (
 from laminar.hosting.cores import Sizer, WorkerSize
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
+from laminar.net.tasks import closed_on_error
 from laminar.net.tcp import check_answers
 
 CONNECT_S: Final = 5.0
@@ -111,12 +112,9 @@ class RayCluster:
             return
         self._group = group = self._reserve(workers)
         self._places += range(workers)
-        try:
+        with closed_on_error(self):
             if not group.wait(min(RESERVATION_S, patience.timeout_s / 2 or math.inf)):
                 patience.wait_for(lambda: "" if group.wait(0.1) else self._shortage(workers))
-        except BaseException:
-            self.close()
-            raise
 
     def _reserve(self, workers: int) -> Any:
         memory = {"memory": float(self._memory_bytes)} if self._memory_bytes else {}
