@@ -72,8 +72,7 @@ class AdminClient:
 
     async def get(self, path: str, **parameters: str) -> Any:
         """Return the decoded JSON response to a GET of ``path``."""
-        async with self._request(path, parameters) as response:
-            return _decode(await self._body(response))
+        return _decode(await self.download(path, **parameters))
 
     async def download(self, path: str, **parameters: str) -> bytes:
         """Return the raw body of a GET of ``path``."""

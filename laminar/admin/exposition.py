@@ -14,14 +14,19 @@ from laminar.admin.metrics import METRICS
 from laminar.admin.statistics import NodeStatistics
 
 
-class NodeCollector(Collector):
-    """Takes one snapshot of a node for each scrape."""
+class Exposition(Collector):
+    """The metrics of a node and of its process."""
 
     def __init__(self, snapshot: Callable[[], NodeStatistics]) -> None:
         self._snapshot = snapshot
+        self._registry = CollectorRegistry(auto_describe=False)
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+        PlatformCollector(registry=self._registry)
+        GCCollector(registry=self._registry)
 
     def collect(self) -> Iterator[Family]:
-        """Yield all metrics of the node. Metrics without data have no samples."""
+        """Yield the node's metrics from one snapshot. Metrics without data have no samples."""
         node = self._snapshot()
         for metric in METRICS:
             kind = CounterMetricFamily if metric.is_counter else GaugeMetricFamily
@@ -29,17 +34,6 @@ class NodeCollector(Collector):
             for labels, value in metric.samples(node):
                 family.add_metric(labels, value)
             yield family
-
-
-class Exposition:
-    """The metrics of a node and of its process."""
-
-    def __init__(self, snapshot: Callable[[], NodeStatistics]) -> None:
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(NodeCollector(snapshot))
-        ProcessCollector(registry=self._registry)
-        PlatformCollector(registry=self._registry)
-        GCCollector(registry=self._registry)
 
     def text(self, accept: str) -> tuple[bytes, str]:
         """Return the body and content type for the ``Accept`` header ``accept``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -21,17 +22,19 @@ EXIT_FAILURE: Final = 1
 
 
 def admin_request(
-    addr: str, question: Callable[[AdminClient], Awaitable[None]], token_file: str | None = None
+    arguments: argparse.Namespace,
+    question: Callable[[argparse.Namespace, AdminClient], Awaitable[None]],
 ) -> int:
-    """Run ``question`` against the admin server at ``addr``; returns the exit code.
+    """Run ``question`` against the admin server that ``arguments`` name; returns the exit code.
 
     Raises :class:`~laminar.errors.ConfigError` if the address is invalid.
     """
+    token_file = getattr(arguments, "token_file", None)  # only commands that write have it
     token = None if token_file is None else read_secret(token_file, "admin token")
 
     async def work() -> None:
-        async with AdminClient(addr, token=token) as client:
-            await question(client)
+        async with AdminClient(arguments.admin, token=token) as client:
+            await question(arguments, client)
 
     return anyio.run(partial(exit_code, work), backend="asyncio")
 

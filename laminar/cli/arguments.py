@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
 
 from laminar.errors import ConfigError
 
@@ -20,6 +21,11 @@ def utf8(word: str, option: str) -> str:
         return os.fsencode(word).decode("utf-8")
     except UnicodeDecodeError as error:
         raise ConfigError(f"{option} is not UTF-8 text: {os.fsencode(word)!r}") from error
+
+
+def column_list(given: Iterable[str], option: str) -> tuple[str, ...]:
+    """The columns in all values of a repeated ``option``; see :func:`columns`."""
+    return tuple(column for text in given for column in columns(utf8(text, option), option))
 
 
 def columns(text: str, option: str = "--by") -> list[str]:

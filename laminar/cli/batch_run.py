@@ -18,7 +18,7 @@ from laminar.batch.events import events_log
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import ReportOptions
 from laminar.batch.summary import OnProgress, Summary
-from laminar.cli.display import Display, StreamDisplay
+from laminar.cli.display import StreamDisplay
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import print_error, settle
 from laminar.cli.text import one_line
@@ -68,10 +68,11 @@ def run_with_display(
 
     async def work() -> None:
         with redirect_stdout(sys.stderr):  # Ray prints node events
-            summaries.append(await job(display.show))
+            summaries.append(await job(show))
 
     monitor.serve(arguments.dashboard)
-    with closing(Display() if arguments.quiet else StreamDisplay(sys.stderr)) as display:
+    with closing(StreamDisplay(sys.stderr)) as display:
+        show: OnProgress = (lambda _: None) if arguments.quiet else display.show
         stopped_by = anyio.run(until_signal, work)
     if not summaries:
         raise _Signalled(stopped_by)

@@ -15,17 +15,7 @@ WORKER_LINES_MAX: Final = 16
 STAGE_LINES_MAX: Final = 8
 
 
-class Display:
-    """Displays the snapshots of a job; the base class displays nothing."""
-
-    def show(self, snapshot: Snapshot) -> None:
-        """Display a snapshot, subject to rate limiting."""
-
-    def close(self) -> None:
-        """Leave the terminal as it was."""
-
-
-class StreamDisplay(Display):
+class StreamDisplay:
     """A bar with the workers' states on a terminal, and a line every few seconds elsewhere."""
 
     def __init__(self, stream: TextIO) -> None:

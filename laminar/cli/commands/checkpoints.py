@@ -13,7 +13,7 @@ from laminar.checkpoint.inspection import damages, jobs, records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.cli.streams import print_error
-from laminar.cli.text import one_line
+from laminar.cli.text import one_line, table
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
@@ -71,8 +71,7 @@ def _table(checkpoints: list[tuple[str, Checkpoint]]) -> list[str]:
         rows.append(
             (job, str(checkpoint.id), at, took, size(checkpoint.bytes), str(len(checkpoint.nodes)))
         )
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    return table(rows)
 
 
 def _format_checkpoint(checkpoint: Checkpoint) -> list[str]:

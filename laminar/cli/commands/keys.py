@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import secrets
-from functools import partial
 from typing import Any, Final
 
 from laminar.admin.client import AdminClient
@@ -30,7 +29,7 @@ def run(arguments: argparse.Namespace) -> int:
     """
     if arguments.action == "rotate":
         deprecated("`laminar keys rotate`", ADVICE)
-        return admin_request(arguments.admin, partial(_rotate, arguments), arguments.token_file)
+        return admin_request(arguments, _rotate)
     file, action = arguments.file, arguments.action
     if action == "new":
         identity = keyring_file.create(file).ids[0].hex()

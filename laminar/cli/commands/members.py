@@ -6,7 +6,6 @@ import argparse
 import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from functools import partial
 from typing import Any, Final
 
 from laminar.admin.client import AdminClient
@@ -20,7 +19,7 @@ NONE: Final = "-"
 def run(arguments: argparse.Namespace) -> int:
     """Print the members; returns the exit code."""
     show = _follow if arguments.watch else _show
-    return admin_request(arguments.admin, partial(show, as_json=arguments.json))
+    return admin_request(arguments, show)
 
 
 def since(member: Mapping[str, Any]) -> str | None:
@@ -54,22 +53,22 @@ def row(member: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(printable(cell or NONE) for cell in cells)
 
 
-async def _show(client: AdminClient, *, as_json: bool) -> None:
+async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
     statistics = await client.get("/statistics")
     members = (await client.get("/members"))["members"]
     found = [described(member, statistics) for member in members]
-    if as_json:
+    if arguments.json:
         print(json.dumps(found), flush=True)
     else:
         print("\n".join(table([HEAD, *map(row, found)])), flush=True)
 
 
-async def _follow(client: AdminClient, *, as_json: bool) -> None:
+async def _follow(arguments: argparse.Namespace, client: AdminClient) -> None:
     async with client.watch("/members", watch="1") as members:
         async for member in members:
             found = described(member, await client.get("/statistics"))
             now = datetime.now(UTC).astimezone()
-            if as_json:
+            if arguments.json:
                 line = {"time": now.isoformat(timespec="milliseconds"), **found}
                 print(json.dumps(line), flush=True)
             else:

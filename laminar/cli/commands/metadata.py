@@ -7,7 +7,6 @@ import json
 import os
 import sys
 from base64 import b64decode
-from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -22,9 +21,7 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.action in ("backup", "restore", "recover"):
         return metadata_recovery.run(arguments)
     action = {"get": _get, "list": _list, "watch": _watch}.get(arguments.action, _change)
-    return admin_request(
-        arguments.admin, partial(action, arguments), getattr(arguments, "token_file", None)
-    )
+    return admin_request(arguments, action)
 
 
 def _path(arguments: argparse.Namespace) -> str:

@@ -6,7 +6,6 @@ import argparse
 import json
 import os
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 
 from laminar.admin.client import AdminClient
@@ -29,7 +28,7 @@ _BACKUP_ADVICE = {
 def run(arguments: argparse.Namespace) -> int:
     """Run the action; returns the exit code."""
     if arguments.action == "backup":
-        return admin_request(arguments.admin, partial(_backup, arguments))
+        return admin_request(arguments, _backup)
     try:
         result = _create_cluster(arguments)
     except (StoreError, NewerFormatError) as error:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-from functools import partial
 from typing import Any, Final
 
 import anyio
@@ -27,18 +26,22 @@ _STARTUP_S: Final = 10.0
 
 def run(arguments: argparse.Namespace) -> int:
     """Print the status; returns the exit code."""
-    return admin_request(arguments.admin, partial(_show, as_json=arguments.json))
+    return admin_request(arguments, _show)
 
 
-async def _show(client: AdminClient, *, as_json: bool) -> None:
+async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
     status = await _leader_view(client)
     if status is not None:
-        text = json.dumps(status | {"quorum": True}) if as_json else "\n".join(_describe(status))
+        text = (
+            json.dumps(status | {"quorum": True})
+            if arguments.json
+            else "\n".join(_describe(status))
+        )
         print(text, flush=True)
         return
     node = await client.get("/statistics")
     local = node["consensus"]
-    if as_json:
+    if arguments.json:
         verdict = {"leader": None, "quorum": False, "advice": NO_QUORUM_ADVICE}
         print(json.dumps((local or {}) | verdict), flush=True)
     elif local is None:

@@ -7,7 +7,6 @@ import shutil
 import sys
 import textwrap
 from collections.abc import AsyncIterator, Callable, Sequence
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -33,28 +32,27 @@ TITLE_MAX: Final = 40
 def run(arguments: argparse.Namespace) -> int:
     """Show the dashboard; returns the exit code."""
     show = _follow if sys.stdout.isatty() and not arguments.json else _show
-    return admin_request(arguments.admin, partial(show, as_json=arguments.json))
+    return admin_request(arguments, show)
 
 
-async def _follow(client: AdminClient, *, as_json: bool) -> None:
-    del as_json
+async def _follow(_: argparse.Namespace, client: AdminClient) -> None:
     place = Redrawn(sys.stdout)
     async with client.watch("/events") as events:
         async for overview in _overviews(events):
             place.draw(render(overview, shutil.get_terminal_size().columns))
 
 
-async def _show(client: AdminClient, *, as_json: bool) -> None:
+async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
     async with client.watch("/events") as events:
         found = None
         async for overview in _overviews(events):
-            if found is not None or overview.headline.ended:  # the first sample has no rates
-                found = overview
-                break
+            has_rates = found is not None  # the first sample has none
             found = overview
+            if has_rates or overview.headline.ended:
+                break
     if found is None:
         return
-    if as_json:
+    if arguments.json:
         print(msgspec.json.encode(found).decode(), flush=True)
     else:
         print("\n".join(render(found, WIDTH)), flush=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -20,12 +19,11 @@ METHODS: Final = {"add": "PUT", "remove": "DELETE"}
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the requested action; returns the exit code."""
-    node = getattr(arguments, "node", "")
-    work = partial(_work, arguments.action, node=node, as_json=arguments.json)
-    return admin_request(arguments.admin, work, getattr(arguments, "token_file", None))
+    return admin_request(arguments, _work)
 
 
-async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -> None:
+async def _work(arguments: argparse.Namespace, client: AdminClient) -> None:
+    action, node = arguments.action, getattr(arguments, "node", "")
     if action == "remove":
         before = await client.get("/voters")
         if node not in (*before["voters"], *before["learners"]):
@@ -34,7 +32,7 @@ async def _work(action: str, client: AdminClient, *, node: str, as_json: bool) -
         status = await client.get("/voters")
     else:
         status = await client.change(METHODS[action], f"/voters/{quote(node, safe='')}")
-    print(json.dumps(status) if as_json else "\n".join(lines(status)), flush=True)
+    print(json.dumps(status) if arguments.json else "\n".join(lines(status)), flush=True)
 
 
 def lines(status: dict[str, Any]) -> list[str]:

@@ -6,7 +6,7 @@ import argparse
 import re
 from typing import Final, get_args
 
-from laminar.cli.arguments import columns, utf8
+from laminar.cli.arguments import column_list, utf8
 from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read.plan import SourceFormat
@@ -126,14 +126,14 @@ def input_options(arguments: argparse.Namespace) -> InputOptions:
     """Parse the input options. Raises :class:`~laminar.errors.ConfigError` if they are invalid."""
     delimiter = arguments.csv_delimiter
     return InputOptions(
-        select=_names(arguments.select, "--select"),
+        select=arguments.select and column_list(arguments.select, "--select"),
         where=None if arguments.where is None else utf8(arguments.where, "--where"),
         union_by_name=arguments.union_by_name,
         format=arguments.input_format,
         csv=CsvOptions(
             delimiter="\t" if delimiter in ("TAB", "tab", r"\t") else delimiter,
             skip_lines=arguments.csv_skip,
-            names=_names(arguments.csv_names, "--csv-names") or (),
+            names=column_list(arguments.csv_names or (), "--csv-names"),
             nulls=tuple(utf8(text, "--csv-null") for text in arguments.csv_null or ()),
             types=dict(_typed(text, "--csv-types") for text in arguments.csv_types or ()),
             strict_nulls=arguments.csv_strict_nulls,
@@ -150,12 +150,6 @@ def input_options(arguments: argparse.Namespace) -> InputOptions:
         json_types=dict(_typed(text, "--json-types") for text in arguments.json_types or ()),
         bad_rows=arguments.bad_rows and utf8(arguments.bad_rows, "--bad-rows"),
     )
-
-
-def _names(given: list[str] | None, option: str) -> tuple[str, ...] | None:
-    if given is None:
-        return None
-    return tuple(name for text in given for name in columns(utf8(text, option), option))
 
 
 def _typed(text: str, option: str) -> tuple[str, str]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
-from laminar.cli.arguments import columns, utf8
+from laminar.cli.arguments import column_list, utf8
 from laminar.errors import ConfigError
 from laminar.io.output_options import OutputOptions
 from laminar.support.home_paths import expand_home
@@ -81,8 +81,8 @@ def output_options(arguments: argparse.Namespace) -> OutputOptions:
     Raises :class:`~laminar.errors.ConfigError` if they are invalid.
     """
     return OutputOptions(
-        sort_by=_columns(arguments.sort_by, "--sort-by"),
-        partition_by=_columns(arguments.partition_by, "--partition-by"),
+        sort_by=column_list(arguments.sort_by, "--sort-by"),
+        partition_by=column_list(arguments.partition_by, "--partition-by"),
         row_group_rows=arguments.row_group_rows,
         file_bytes=arguments.file_size,
         split_hot_keys=arguments.split_hot_keys,
@@ -99,7 +99,3 @@ def _partition_key(text: str) -> tuple[str, str]:
     if not (column and value):
         raise ConfigError(f"--replace-only takes COL=VALUE, got {text!r}")
     return column, value
-
-
-def _columns(given: Sequence[str], option: str) -> tuple[str, ...]:
-    return tuple(column for text in given for column in columns(utf8(text, option), option))
