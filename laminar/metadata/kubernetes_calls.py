@@ -15,7 +15,6 @@ import random
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from itertools import count
-from types import TracebackType
 from typing import Final, Self
 
 import anyio
@@ -70,28 +69,20 @@ class KubernetesCalls:
         """The object's ``uid``; it may be deleted and recreated."""
         self._state = MetadataState(limits.history_bytes_max, _SESSIONS_MAX)
         self._reader = StateReader(self._state)
-        self._stack = AsyncExitStack()
         self.advice = "the Kubernetes API server is not responding"
 
     async def __aenter__(self) -> Self:
         self._clock = LeaseClock(anyio.current_time())
-        await self._stack.enter_async_context(self._object)
-        try:
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self._object)
             await self._read()  # fail at startup if permissions are missing
-        except BaseException:
-            await self._stack.aclose()
-            raise
+            self._stack = stack.pop_all()
         self.tasks: TaskGroup = await self._stack.enter_async_context(anyio.create_task_group())
         self.tasks.start_soon(self._follow)
         self.tasks.start_soon(self._end_leases)
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        exc: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         self.tasks.cancel_scope.cancel()
         await leave(self._stack, exc)
 

@@ -11,8 +11,7 @@ import random
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from itertools import count
-from types import TracebackType
-from typing import Final, Self, TypeAlias
+from typing import Any, Final, Self, TypeAlias
 
 import anyio
 import httpx2
@@ -86,14 +85,9 @@ class EtcdClient:
         await self._http.__aenter__()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *error: Any) -> None:
         """Close all connections."""
-        await self._http.__aexit__(kind, error, trace)
+        await self._http.__aexit__(*error)
 
     async def pause(self, attempt: int) -> None:
         """Wait after failed attempt number ``attempt`` (from 0)."""

@@ -9,11 +9,10 @@ import logging
 import os
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, replace
 from functools import partial
-from types import TracebackType
 from typing import Final, Protocol, Self, TypeVar
 
 import anyio
@@ -106,7 +105,7 @@ class Cluster(Protocol):
         """Release all launched agents and reserved resources."""
 
 
-class RemoteHost:
+class RemoteHost(anyio.AsyncContextManagerMixin):
     """Starts workers on the machines of ``cluster``; see :class:`~laminar.hosting.host.Host`.
 
     Errors from its block or from the cluster are raised as an exception group.
@@ -147,27 +146,14 @@ class RemoteHost:
         self._closed = False
         self._one_at_a_time = anyio.CapacityLimiter(1)
 
-    async def __aenter__(self) -> Self:
+    @asynccontextmanager
+    async def __asynccontextmanager__(self) -> AsyncGenerator[Self]:
         """Start accepting agents; each connection needs a file descriptor."""
         raise_file_limit()
-        self._context = self._open()
-        await self._context.__aenter__()
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> bool | None:
-        return await self._context.__aexit__(kind, error, trace)
-
-    @asynccontextmanager
-    async def _open(self) -> AsyncIterator[None]:
         async with anyio.create_task_group() as tasks:
             await tasks.start(self._serve, tasks.cancel_scope)
             try:
-                yield
+                yield self
             finally:
                 self._tasks.cancel_scope.cancel()
 
