@@ -42,6 +42,7 @@ from laminar.wire.acceptor import Accepted
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialled
 from laminar.wire.frames import Frame, FrameDecoder, Kind, encode_frame
+from laminar.wire.handshake_driver import refuse_data
 from laminar.wire.messages import Purpose, Welcome
 
 _log = logging.getLogger(__name__)
@@ -281,7 +282,7 @@ class Bus:
             raise ProtocolError("incarnation", f"a newer incarnation of {peer} is connected")
         welcome = Welcome(self._local, self._incarnation, 1, 1, 1, {})
         first = accepted.prefaced(encode_frame(Kind.WELCOME, control.encode(welcome)))
-        accepted.decoder.open_for_data(_no_data, 0)
+        accepted.decoder.open_for_data(refuse_data, 0)
         connection = self._install(peer, accepted.stream, incarnation, first)
         self._tasks.start_soon(self._serve_accepted, accepted, connection)
 
@@ -381,7 +382,3 @@ class Bus:
         else:
             self._events.pop(event.peer, None)
         self._watchers.changed(event.peer, event)
-
-
-def _no_data(channel: int, length: int) -> None:
-    raise ProtocolError("order", f"a body of {length} bytes on the bus, which carries no data")

@@ -11,10 +11,8 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-import anyio
-
 from laminar.errors import StreamBrokenError, StreamClosedError
-from laminar.net.tcp import TcpNetwork, TcpStream
+from laminar.net.tcp import TcpListener, TcpNetwork, TcpStream
 from laminar.net.udp import DATAGRAM_BYTES_MAX, UdpNetwork, UdpSocket
 from laminar.support.forks import keep_private
 
@@ -118,21 +116,18 @@ class HandedSocket(UdpSocket):
         return source.decode(), datagram
 
 
-class HandedListener:
+class HandedListener(TcpListener):
     """A :class:`~laminar.net.stream.Listener` for handed-over connections."""
 
     def __init__(self, channel: socket.socket, local_addr: str) -> None:
         keep_private(channel)
-        channel.setblocking(False)
-        self.local_addr = local_addr
-        self._channel = channel
-        self._closed = False
+        super().__init__(channel, local_addr)
 
     async def accept(self) -> TcpStream:
         while True:
             try:
                 # One byte and one descriptor per read, so that handovers stay separate.
-                data, descriptors, _, _ = socket.recv_fds(self._channel, 1, 1)
+                data, descriptors, _, _ = socket.recv_fds(self._socket, 1, 1)
                 break
             except BlockingIOError:
                 await self._wait()
@@ -150,17 +145,8 @@ class HandedListener:
                 os.close(descriptors[0])
             raise StreamBrokenError(f"an accepted connection broke: {error}") from error
 
-    def close(self) -> None:
-        if not self._closed:
-            self._closed = True
-            anyio.notify_closing(self._channel)
-            self._channel.close()
-
-    async def _wait(self) -> None:
-        try:
-            await anyio.wait_readable(self._channel)
-        except (OSError, ValueError, anyio.ClosedResourceError) as error:
-            raise self._closed_error() from error
+    def _translate(self, error: Exception) -> StreamClosedError:
+        return self._closed_error()  # the channel fails only once it is closed
 
     def _closed_error(self) -> StreamClosedError:
         return StreamClosedError(f"the listener at {self.local_addr} was closed")

@@ -12,6 +12,7 @@ unsharded nodes, has no selector. No other traffic starts with the magic byte.
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 from typing import Final
 
 from laminar.errors import ProtocolError
@@ -45,8 +46,6 @@ def split_datagram(datagram: bytes) -> tuple[int, int, bytes]:
     A datagram with an invalid selector goes unchanged to shard 0, which rejects and counts it.
     """
     if datagram[:1] == MAGIC and len(datagram) >= SELECTOR.size:
-        try:
+        with suppress(ProtocolError):
             return *decode_selector(datagram[: SELECTOR.size]), datagram[SELECTOR.size :]
-        except ProtocolError:
-            pass
     return 0, 0, datagram

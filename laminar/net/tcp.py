@@ -223,16 +223,11 @@ def _unsent(buffers: Sequence[SendBuffer], sent: int) -> list[SendBuffer]:
 class TcpListener:
     """A :class:`~laminar.net.stream.Listener` on a TCP port."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, sock: socket.socket, local_addr: str | None = None) -> None:
         sock.setblocking(False)
         self._socket = sock
         self._closed = False
-        host, port = sock.getsockname()[:2]
-        self._local_addr = format_addr(host, port)
-
-    @property
-    def local_addr(self) -> str:
-        return self._local_addr
+        self.local_addr = local_addr or format_addr(*sock.getsockname()[:2])
 
     async def accept(self) -> TcpStream:
         while True:
@@ -262,8 +257,8 @@ class TcpListener:
 
     def _translate(self, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:
-            return StreamClosedError(f"the listener at {self._local_addr} was closed")
-        return StreamBrokenError(f"accepting at {self._local_addr} failed: {error}")
+            return StreamClosedError(f"the listener at {self.local_addr} was closed")
+        return StreamBrokenError(f"accepting at {self.local_addr} failed: {error}")
 
 
 class TcpNetwork:

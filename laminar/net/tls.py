@@ -296,12 +296,9 @@ class TlsListener:
     """
 
     def __init__(self, inner: Listener, certificates: Certificates) -> None:
+        self.local_addr = inner.local_addr
         self._inner = inner
         self._certificates = certificates
-
-    @property
-    def local_addr(self) -> str:
-        return self._inner.local_addr
 
     async def accept(self) -> TlsStream:
         stream = await self._inner.accept()

@@ -44,7 +44,7 @@ class UdpSocket:
         self._closed = False
         self._calls = 0
         host, port = sock.getsockname()[:2]
-        self._local_addr = format_addr(host, port)
+        self.local_addr = format_addr(host, port)
         self.dual_stack = host == "::" and not sock.getsockopt(
             socket.IPPROTO_IPV6, socket.IPV6_V6ONLY
         )
@@ -58,18 +58,13 @@ class UdpSocket:
         The system would choose the first address of an interface, which peers may not know.
         """
         ip = ip_of(addr)
-        if ip is None or not is_unspecified(self._local_addr):
+        if ip is None or not is_unspecified(self.local_addr):
             return
         if self._socket.family == socket.AF_INET6:
             packed = ip.packed if ip.version == 6 else _MAPPED + ip.packed
             self._source = socket.IPPROTO_IPV6, _IPV6_PKTINFO, packed + bytes(4)
         elif ip.version == 4:
             self._source = socket.IPPROTO_IP, _IP_PKTINFO, bytes(4) + ip.packed + bytes(4)
-
-    @property
-    def local_addr(self) -> str:
-        """The bound address."""
-        return self._local_addr
 
     async def send_to(self, addr: str, datagram: bytes) -> None:
         self.send_nowait(addr, datagram)
@@ -140,8 +135,8 @@ class UdpSocket:
 
     def _translate(self, what: str, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:
-            return StreamClosedError(f"the socket at {self._local_addr} was closed")
-        return StreamBrokenError(f"{what} at {self._local_addr} failed: {error}")
+            return StreamClosedError(f"the socket at {self.local_addr} was closed")
+        return StreamBrokenError(f"{what} at {self.local_addr} failed: {error}")
 
 
 class UdpNetwork:

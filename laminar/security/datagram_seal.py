@@ -72,20 +72,6 @@ class SealStatistics:
     """Source address of the last rejected datagram, by reason."""
 
 
-class Refusals:
-    """Counts rejected datagrams, by reason."""
-
-    def __init__(self) -> None:
-        self.counts: Counter[str] = Counter()
-        self.sources: dict[str, str] = {}
-        """Source address of the last rejected datagram, by reason."""
-
-    def note(self, reason: str, source: str) -> None:
-        """Count a rejected datagram."""
-        self.counts[reason] += 1
-        self.sources[reason] = source
-
-
 REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "size": "larger than the datagram size limit",
@@ -142,7 +128,8 @@ class DatagramSealer:
         )
         self._opened = 0
         self._reply_key: tuple[bytes, bytes] | None = None
-        self._refusals = Refusals()
+        self._refused: Counter[str] = Counter()
+        self._refused_from: dict[str, str] = {}
 
     @property
     def payload_bytes_max(self) -> int:
@@ -156,8 +143,8 @@ class DatagramSealer:
             sealed=self._number,
             opened=self._opened,
             senders=len(self._windows),
-            refused=MappingProxyType(dict(self._refusals.counts)),
-            refused_from=MappingProxyType(dict(self._refusals.sources)),
+            refused=MappingProxyType(dict(self._refused)),
+            refused_from=MappingProxyType(dict(self._refused_from)),
         )
 
     @contextmanager
@@ -197,7 +184,8 @@ class DatagramSealer:
         try:
             opened = self._open(datagram, source, now)
         except ProtocolError as error:
-            self._refusals.note(error.reason, source)
+            self._refused[error.reason] += 1
+            self._refused_from[error.reason] = source
             raise
         self._opened += 1
         return opened

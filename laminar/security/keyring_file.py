@@ -18,7 +18,6 @@ import os
 import secrets
 import stat
 from base64 import b64decode, b64encode
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -68,8 +67,7 @@ def save(path: str | Path, keyring: Keyring) -> None:
             fresh.replace(target)
             sync_folder(target.parent)
         except OSError:
-            with suppress(FileNotFoundError):
-                fresh.unlink()
+            fresh.unlink(missing_ok=True)
             raise
     except OSError as error:
         raise ConfigError(f"cannot save the keyring {path}: {error.strerror}") from error
@@ -165,6 +163,5 @@ def _write(path: Path, keyring: Keyring) -> None:
             file.flush()
             os.fsync(file.fileno())
     except OSError:
-        with suppress(FileNotFoundError):
-            path.unlink()
+        path.unlink(missing_ok=True)
         raise

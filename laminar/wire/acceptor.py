@@ -12,6 +12,7 @@ import secrets
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from typing import Self, TypeAlias
 
 import anyio
@@ -50,25 +51,17 @@ ACCEPT_PAUSE_S = 0.1
 _log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False)
 class Accepted:
     """A connection that has passed the handshake. The handler that takes it must close it."""
 
-    def __init__(
-        self,
-        hello: Hello,
-        stream: ByteStream,
-        decoder: FrameDecoder,
-        prefaced: Callable[[bytes], bytes],
-        admission: Admission,
-        version: int,
-    ) -> None:
-        self.version = version
-        self.hello = hello
-        self.stream = stream
-        self.decoder = decoder
-        self.prefaced = prefaced
-        """Prepends the preface to a frame, unless the preface has already been sent."""
-        self._admission: Admission | None = admission
+    hello: Hello
+    stream: ByteStream
+    decoder: FrameDecoder
+    prefaced: Callable[[bytes], bytes]
+    """Prepends the preface to a frame, unless the preface has already been sent."""
+    _admission: Admission | None
+    version: int
 
     def close(self) -> None:
         """Close the connection and release its admission slot. Idempotent."""

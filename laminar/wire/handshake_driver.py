@@ -60,8 +60,8 @@ async def receive_frames(stream: ByteStream, decoder: FrameDecoder) -> list[Fram
 
 
 def refuse_data(channel: int, length: int) -> None:
-    """A sender's check of each incoming data frame: a receiver sends none."""
-    raise ProtocolError("order", f"unexpected body of {length} bytes from a receiver")
+    """The check of each incoming data frame, on a connection that must not have any."""
+    raise ProtocolError("order", f"unexpected body of {length} bytes of data")
 
 
 async def receive_hello(
@@ -73,7 +73,7 @@ async def receive_hello(
     rejected, and :class:`~laminar.errors.StreamError`.
     """
     greeting.on_preface(await receive_exactly(stream, PREFACE.size))
-    decoder = FrameDecoder(_nothing_yet)
+    decoder = FrameDecoder(refuse_data)
     while True:
         frames = await receive_frames(stream, decoder)
         if len(frames) > 1 or not decoder.idle:
@@ -82,7 +82,3 @@ async def receive_hello(
         if isinstance(reply, Hello):
             return reply, decoder
         await stream.send_vectored([reply])
-
-
-def _nothing_yet(channel: int, length: int) -> None:
-    raise ProtocolError("order", f"a body of {length} bytes before the handshake")
