@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -66,11 +67,9 @@ class MetadataLog:
         newest = await self._metadata.get(self._newest)
         if newest is None or int(newest.value) < number:
             when = {self._newest: ABSENT if newest is None else newest.revision}
-            try:
+            with suppress(ConflictError):
                 await self._metadata.commit({key: value, self._newest: b"%d" % number}, when)
                 return
-            except ConflictError:
-                pass
         there = await self._metadata.get(key)
         if there is None or there.value != value:  # otherwise an earlier attempt has succeeded
             raise AlreadyExistsError(f"{key} is no longer the newest record of the job")

@@ -86,8 +86,6 @@ class ShardProcess:
 
     def _listen(self) -> None:
         """Read the pending messages from the control pipe."""
-        try:
+        with suppress(EOFError, OSError):
             while self._control.poll():
                 self._output.append(self._control.recv())
-        except (EOFError, OSError):
-            pass

@@ -16,7 +16,7 @@ and fail if it does not appear within ``timeout_seconds``.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import TypeAlias
 
 import anyio
@@ -181,11 +181,8 @@ async def a_closed_watch_says_so(kvs: KvCluster) -> None:
     """Reading a watch after its block is an error, even if events were pending."""
     async with kvs[A].watch() as events:
         await kvs[A].write("k", "1")
-    try:
-        event = await anext(events)
-    except ClosedError:
-        return
-    raise AssertionError(f"a closed watch returned {event}")
+    with suppress(ClosedError):
+        raise AssertionError(f"a closed watch returned {await anext(events)}")
 
 
 async def limits_are_enforced(kvs: KvCluster) -> None:
@@ -203,11 +200,9 @@ async def limits_are_enforced(kvs: KvCluster) -> None:
         ("k", "\ud800"),
     ]
     for key, value in refused:
-        try:
+        with suppress(ConfigError):
             await kv.write(key, value)
-        except ConfigError:
-            continue
-        raise AssertionError(f"a key of {len(key)} and a value of {len(value)} were accepted")
+            raise AssertionError(f"a key of {len(key)} and a value of {len(value)} were accepted")
     expect(await kv.scan(), {})
 
 

@@ -15,14 +15,14 @@ The factory creates two handles on one empty store, representing two nodes.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import TypeAlias
 
 import anyio
 
 from laminar.config import MetadataConfig
 from laminar.errors import ClosedError, ConfigError, ConflictError, LeaseLostError
-from laminar.metadata.store import ABSENT, KEYS_MAX, Item, LeaseId, MetadataStore, Update
+from laminar.metadata.store import ABSENT, KEYS_MAX, Item, MetadataStore, Update
 from laminar.testing.contract import expect, hold_to
 
 Stores: TypeAlias = tuple[MetadataStore, MetadataStore]
@@ -104,11 +104,9 @@ async def nobody_loses_an_increment(stores: Stores) -> None:
             while True:
                 item = await store.get("count")
                 value, revision = (int(item.value), item.revision) if item else (0, ABSENT)
-                try:
+                with suppress(ConflictError):
                     await store.commit({"count": b"%d" % (value + 1)}, {"count": revision})
                     break
-                except ConflictError:
-                    continue
 
     async with anyio.create_task_group() as tasks:
         for store in stores * 2:
@@ -195,7 +193,9 @@ async def keys_vanish_with_their_lease(stores: Stores) -> None:
         while state:
             apply(await anext(updates), state)
     expect(list(await b.scan()), ["kept"])
-    await _expect_lost(a, lease)
+    with suppress(LeaseLostError):
+        await a.commit({"late": b""}, lease=lease)
+        raise AssertionError("an expired lease was accepted")
 
 
 async def a_lease_lasts_as_long_as_its_block(stores: Stores) -> None:
@@ -225,16 +225,12 @@ async def limits_are_enforced(stores: Stores) -> None:
         {str(number): b"" for number in range(KEYS_MAX + 1)},
     ]
     for changes in wrong:
-        try:
+        with suppress(ConfigError):
             await a.commit(changes)
-        except ConfigError:
-            continue
-        raise AssertionError(f"{str(changes)[:80]} was accepted")
-    try:
+            raise AssertionError(f"{str(changes)[:80]} was accepted")
+    with suppress(ConfigError):
         async with a.watch("\ud800"):
             raise AssertionError("a prefix that is not a string was accepted")
-    except ConfigError:
-        pass
     expect(await a.scan(), {})
 
 
@@ -264,11 +260,3 @@ def apply(update: Update, state: dict[str, Item]) -> None:
         state.pop(key, None)
         if item is not None:
             state[key] = item
-
-
-async def _expect_lost(store: MetadataStore, lease: LeaseId) -> None:
-    try:
-        await store.commit({"late": b""}, lease=lease)
-    except LeaseLostError:
-        return
-    raise AssertionError("an expired lease was accepted")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
@@ -94,10 +95,8 @@ def integer(message: Json, name: str) -> int:
     """The 64-bit integer ``name``, 0 when it is left out."""
     value = message.get(name, "0")
     if isinstance(value, str | int):
-        try:
+        with suppress(ValueError):
             return int(value)
-        except ValueError:
-            pass
     raise _unexpected(f"{name} must be an integer, got {value!r}")
 
 
