@@ -52,6 +52,11 @@ class AzurePlace:
     token: str | None = field(default=None, repr=False)
     """A shared access signature. Without it or a key, the default credential chain is used."""
 
+    @property
+    def url(self) -> str:
+        """The service endpoint, also in the public cloud."""
+        return self.endpoint or f"https://{self.account}.blob{DOMAIN}"
+
 
 def azure_place(uri: str) -> AzurePlace:
     """Parse ``az://container/path`` or ``abfss://container@account.dfs.core.windows.net/``.

@@ -21,7 +21,7 @@ from azure.core.exceptions import (
 from azure.storage.blob import BlobBlock, ContainerClient
 
 from laminar.errors import NotFoundError, StoreError
-from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, azure_place
+from laminar.storage.cloud.azure_account import AzurePlace, azure_place
 from laminar.storage.cloud.bucket import Upload
 from laminar.storage.cloud.failures import AZURE_REMEDY, Failure, by_response
 from laminar.storage.cloud.request_threads import all_results
@@ -147,7 +147,6 @@ class AzureBucket:
 
 
 def _connect(place: AzurePlace, timeout_s: int) -> Any:
-    url = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
     credential: Any = place.key or place.token
     if credential is None:
         from azure.identity import DefaultAzureCredential
@@ -156,7 +155,7 @@ def _connect(place: AzurePlace, timeout_s: int) -> Any:
     elif place.key:
         credential = {"account_name": place.account, "account_key": place.key}
     return ContainerClient(
-        url,
+        place.url,
         place.container,
         credential=credential,
         retry_total=0,

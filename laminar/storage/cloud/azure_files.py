@@ -27,7 +27,7 @@ from xml.etree import ElementTree
 
 from pyarrow.fs import AzureFileSystem, FileInfo, FileSelector, FileType
 
-from laminar.storage.cloud.azure_account import DOMAIN, AzurePlace, arrow_options
+from laminar.storage.cloud.azure_account import AzurePlace, arrow_options
 from laminar.storage.cloud.environment import is_installed
 from laminar.storage.cloud.tokens import azure_token
 
@@ -45,7 +45,7 @@ _untrusted_endpoints: set[str] = set()
 def is_usable(place: AzurePlace) -> bool:
     """False if only Arrow can look for credentials, or verify the certificate of the account."""
     has_credentials = place.key or place.token or is_installed("azure.identity")
-    return bool(has_credentials) and _endpoint(place) not in _untrusted_endpoints
+    return bool(has_credentials) and place.url not in _untrusted_endpoints
 
 
 class AzureFiles(AzureFileSystem):
@@ -131,7 +131,7 @@ class AzureFiles(AzureFileSystem):
         self, method: str, path: str, query: dict[str, str] | None = None, body: bytes | None = None
     ) -> tuple[Any, bytes]:
         """The headers and the body of the response to a request."""
-        endpoint = _endpoint(self._account)
+        endpoint = self._account.url
         url, headers = _signed(self._account, method, f"{endpoint}/{quote(path)}", query, body)
         try:
             response = _transport()(url, method, body, headers)
@@ -218,10 +218,6 @@ class _Upload:
             self._files.send("PUT", self._path, query, bytes(self._buffer))
             self._blocks.append(block)
             self._buffer.clear()
-
-
-def _endpoint(place: AzurePlace) -> str:
-    return place.endpoint or f"https://{place.account}.blob{DOMAIN}"
 
 
 def _signed(

@@ -17,7 +17,7 @@ from typing import Any, Final
 from urllib.parse import parse_qs
 
 from laminar.errors import StoreError
-from laminar.storage.cloud.azure_account import DOMAIN, azure_place, azure_settings
+from laminar.storage.cloud.azure_account import azure_place, azure_settings
 from laminar.storage.cloud.clients import (
     CLIENTS_MAX,
     arrow_filesystem,
@@ -88,8 +88,7 @@ def _candidate(uri: str) -> ConditionalObject | None:
     """None if ``obstore`` might reach another object than Arrow does."""
     if is_azure_account(uri):
         place = azure_place(uri)
-        endpoint = place.endpoint or f"https://{place.account}.blob{DOMAIN}"
-        settings = azure_settings(place) | {"azure_storage_endpoint": endpoint}
+        settings = azure_settings(place) | {"azure_storage_endpoint": place.url}
         store = partial(_store, uri, f"az://{place.container}", settings)
         return ConditionalObject(place.container, place.path, store)
     root, bucket, key = divided(uri)

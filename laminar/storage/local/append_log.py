@@ -15,7 +15,6 @@ the latest. An unreadable record before a mark is therefore corrupt; one after i
 
 from __future__ import annotations
 
-import re
 import secrets
 import struct
 import zlib
@@ -25,7 +24,7 @@ from typing import Final
 
 from laminar.errors import CorruptObjectError
 from laminar.storage.local.disk import Disk
-from laminar.support.format_versions import check_version
+from laminar.support.format_versions import check_header
 
 PAGE: Final = 4096
 START: Final = 3 * PAGE
@@ -76,8 +75,7 @@ class AppendLog:
         data = self._disk.read(self._name)
         if data is None:
             raise CorruptObjectError(f"{self._where} is missing")
-        if header := re.match(rb"laminar append log (\d{1,9})\n", data):
-            check_version("append log", self._where, int(header[1]), 1)
+        check_header("append log", self._where, data, 1)
         if len(data) < START or not data.startswith(_MAGIC):
             raise CorruptObjectError(f"{self._where} has an invalid header")
         synced, self._slot = max((_decode_mark(data, slot), slot) for slot in (1, 2))

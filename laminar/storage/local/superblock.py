@@ -10,7 +10,6 @@ make conflicting promises.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
@@ -19,7 +18,7 @@ import msgspec
 
 from laminar.errors import ConfigError, CorruptObjectError
 from laminar.storage.local.disk import Disk
-from laminar.support.format_versions import check_version
+from laminar.support.format_versions import check_header
 
 _SIZE: Final = 4096
 _MAGIC: Final = b"laminar superblock 1\n"
@@ -76,8 +75,7 @@ class Superblock:
                 copies.append(copy)
         if not copies:
             for data in files.values():
-                if header := re.match(rb"laminar superblock (\d{1,9})\n", data):
-                    check_version("superblock", self._disk, int(header[1]), 1)
+                check_header("superblock", self._disk, data, 1)
             if all(data.strip(b"\0") for data in files.values()):
                 raise CorruptObjectError(
                     f"neither copy of the superblock in {self._disk} can be read"
