@@ -72,6 +72,20 @@ class SealStatistics:
     """Source address of the last rejected datagram, by reason."""
 
 
+class Refusals:
+    """Counts rejected datagrams, by reason."""
+
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+        self.sources: dict[str, str] = {}
+        """Source address of the last rejected datagram, by reason."""
+
+    def note(self, reason: str, source: str) -> None:
+        """Count a rejected datagram."""
+        self.counts[reason] += 1
+        self.sources[reason] = source
+
+
 REASONS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "size": "larger than the datagram size limit",
@@ -128,8 +142,7 @@ class DatagramSealer:
         )
         self._opened = 0
         self._reply_key: tuple[bytes, bytes] | None = None
-        self._refused: Counter[str] = Counter()
-        self._refused_from: dict[str, str] = {}
+        self._refusals = Refusals()
 
     @property
     def payload_bytes_max(self) -> int:
@@ -143,8 +156,8 @@ class DatagramSealer:
             sealed=self._number,
             opened=self._opened,
             senders=len(self._windows),
-            refused=MappingProxyType(dict(self._refused)),
-            refused_from=MappingProxyType(dict(self._refused_from)),
+            refused=MappingProxyType(dict(self._refusals.counts)),
+            refused_from=MappingProxyType(dict(self._refusals.sources)),
         )
 
     @contextmanager
@@ -184,8 +197,7 @@ class DatagramSealer:
         try:
             opened = self._open(datagram, source, now)
         except ProtocolError as error:
-            self._refused[error.reason] += 1
-            self._refused_from[error.reason] = source
+            self._refusals.note(error.reason, source)
             raise
         self._opened += 1
         return opened
