@@ -2,6 +2,7 @@
 
 import json
 import re
+from argparse import Namespace
 
 import pytest
 
@@ -70,10 +71,10 @@ async def test_health_metric_and_status_report_the_quorum(tmp_path, capsys, vote
         AdminClient(admin.local_addr) as cli,
     ):
         if quorum:
-            await status._show(cli, as_json=True)
+            await status._show(Namespace(json=True), cli)
         else:
             with pytest.raises(MetadataUnavailableError, match=r"no quorum.*metadata recover"):
-                await status._show(cli, as_json=True)
+                await status._show(Namespace(json=True), cli)
         shown = json.loads(capsys.readouterr().out)
         assert (shown["quorum"], shown["voters"]) == (quorum, list(voters))
         assert (await get_json(client, "/healthz"))["quorum"] is quorum
