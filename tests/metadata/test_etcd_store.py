@@ -138,3 +138,10 @@ async def test_a_newer_layout_is_refused_and_untouched(server):
         with pytest.raises(NewerFormatError, match="etcd layout format version 2"):
             await EtcdKv("a", EtcdConfig((server.endpoint,))).__aenter__()
         assert header(await call("kv/range", key)) == before
+
+
+async def test_a_scan_joins_its_pages(server):
+    async with store(server, page_keys_max=3) as metadata:
+        keys = [f"k{number:02}" for number in range(10)]
+        revision = await metadata.commit(dict.fromkeys([*keys, "other"], b"1"))
+        assert await metadata.scan("k") == dict.fromkeys(keys, Item(b"1", revision))
