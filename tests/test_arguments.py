@@ -227,8 +227,8 @@ ENTRY_POINTS = entry_points()
 def wrong_values(parameter):
     annotation = parameter.annotation
     kinds = set(re.findall(r"\w+", getattr(annotation, "__forward_arg__", annotation)))
-    if "bool" in kinds:  # any other value has a truth value
-        return ["false"] if kinds <= {"bool", "None", "PerInput"} else []
+    if "bool" in kinds:  # every value has a truth value
+        return []
     values = [object()]
     is_size = kinds >= {"int", "str"} and re.search("_bytes|memory", parameter.name)
     if is_size or kinds <= {"int", "float", "Duration", "None"} or kinds & CHOICES:
@@ -327,6 +327,10 @@ def test_an_unknown_keyword_gets_advice(name, keyword, advice):
         ("laminar.sql", {"inputs": {"t": {"k": [1]}}}, r"input 't' .* pyarrow.table\(columns\)"),
         ("laminar.sql", {"inputs": {"k": [1]}}, r"input 'k' .* pyarrow.table\(columns\)"),
         ("laminar.sql", {"memory_limit_bytes": "1MiB"}, "^`memory_limit_bytes` must be at least"),
+        ("laminar.sql", {"inputs": ROWS.to_pandas()}, "inputs must map names to data"),
+        ("laminar.run_shuffle", {"by": ()}, "one or more columns; `seed`"),
+        ("flow.run", {"store": None}, "^store must be"),
+        ("laminar.CsvOptions", {"types": {"k": pa.int32()}}, "^`CsvOptions.types` takes the names"),
         ("laminar.CsvOptions", {"skip_lines": -1}, "^`CsvOptions.skip_lines` must be"),
     ],
 )
@@ -334,6 +338,24 @@ def test_a_common_mistake_is_explained(name, changes, message, started):
     with pytest.raises(laminar.LaminarError, match=message):
         call(name, **changes)
     assert not started
+
+
+def test_text_that_looks_like_false_gets_a_warning():
+    with pytest.warns(DeprecationWarning, match="skip_changes='no' .* counts as true"):
+        assert flow.folder("in", skip_changes="no").skip_changes
+
+
+def test_a_sequence_needs_no_iterator():
+    class Columns:
+        def __getitem__(self, index):
+            return ["k"][index]
+
+    assert flow.files("in.parquet", columns=Columns()).columns == ("k",)
+
+
+def test_flags_in_the_text_of_the_user_are_not_reworded():
+    with pytest.raises(laminar.QueryError, match="a --by"):
+        call("laminar.sql", query='select "a --by" from t', out=None, explain=True)
 
 
 def test_an_unknown_table_points_to_the_inputs():

@@ -156,6 +156,16 @@ def test_a_stream_of_small_files_starts_one_worker_unless_it_calls_a_function(mo
     assert workers(flow.read(flow.files(write_large_file(300_000)))) == 2
 
 
+def test_small_files_that_overlap_in_time_keep_their_workers(monkeypatch):
+    monkeypatch.setattr("laminar.flow.control.job_submission.default_workers", lambda: 2)
+    hours = pa.array(range(0, 24 * 3600, 3600), pa.timestamp("s"))
+    for shop in "ab":
+        pq.write_table(pa.table({"shop": [shop] * 24, "at": hours}), f"{shop}.parquet")
+    sales = flow.read(flow.files("a.parquet", "b.parquet")).event_time("at").key_by("shop")
+    done = flow.run(sales.window(3600).aggregate(n="count").write(flow.parquet("out")))
+    assert (done.rows_late, pq.read_table("out")["n"].to_pylist()) == (0, [1] * 48)
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_files_are_small_only_if_all_of_them_fit_the_limit(tmp_path, seed):
     rng, folders, total_bytes = random.Random(seed), [tmp_path / "in"], 0

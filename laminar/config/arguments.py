@@ -23,11 +23,12 @@ from typing import Any, Final, ForwardRef, Literal, TypeVar, Union, get_args, ge
 
 from laminar.config.flag_names import reword_for_python
 from laminar.errors import ArgumentError, LaminarError
+from laminar.support.deprecation import deprecated
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 _FALSE_TEXTS: Final = ("false", "no", "off", "0")
-"""As a flag, such text would count as true."""
+"""As a flag, such text counts as true."""
 
 _KIND_NAMES: Final[dict[object, str]] = {
     NoneType: "None",
@@ -61,6 +62,9 @@ def checks_arguments(**remedies: str) -> Callable[[F], F]:
             try:
                 return function(*args, **kwargs)
             except LaminarError as error:
+                *_, (origin, _) = walk_tb(error.__traceback__)
+                if origin.f_code is _check_call.__code__:  # it names an argument of an inner call
+                    _check_call(function, args, kwargs, remedies, is_strict=True)
                 reword_for_python(error, function.__module__)
                 raise
             except (TypeError, AttributeError, ValueError) as error:
@@ -100,6 +104,8 @@ def _check_call(
         if value is parameter.default or parameter.annotation is parameter.empty:
             continue
         hint = _resolved(parameter.annotation, function.__module__)
+        if hint is bool and isinstance(value, str) and value.lower() in _FALSE_TEXTS:
+            deprecated(f"{name}={value!r}", "text counts as true, so pass True or False")
         is_omitted = parameter.default is not parameter.empty and _is_empty(value)
         if (is_omitted and not is_strict) or _fits(value, hint, is_strict):
             continue
@@ -182,8 +188,8 @@ def _fits(value: object, hint: Any, is_strict: bool) -> bool:
 
 
 def _is_of_kind(value: object, kind: Any) -> bool:
-    if kind is bool:
-        return not (isinstance(value, str) and value.lower() in _FALSE_TEXTS)
+    if kind is bool:  # every value has a truth value
+        return True
     if kind is int:
         return hasattr(value, "__index__")
     if kind is float:
@@ -203,6 +209,8 @@ def _may_work_as(value: object, kind: Any) -> bool:
         return _is_of_kind(value, float)
     if kind is Mapping:  # what dict() takes
         return isinstance(value, Iterable) and not isinstance(value, str)
+    if kind is Iterable:  # iter() also takes a sequence without __iter__
+        return hasattr(value, "__getitem__")
     is_arrow = kind.__module__ == "pyarrow.lib"
     return is_arrow and any(name.startswith("__arrow_c_") for name in dir(value))
 

@@ -37,8 +37,8 @@ _ARGUMENTS: Final = {
     "--resume-name": "resume",
     "--save-every": "save_every_s",
 }
-_FLAG: Final = r"""(?<![\w'"/=.-])--[a-z]+(?:-[a-z]+)*(?![\w/-])"""
-"""Not a part of a path, or the start of a quoted value."""
+_FLAG: Final = r"""(?<!\w)'[^']*'|"[^"]*"|(?<![\w/=.-])--[a-z]+(?:-[a-z]+)*(?![\w/-])"""
+"""A flag that is not a part of a path; or quoted text, which is the user's and stays as it is."""
 
 
 def reword_for_python(error: LaminarError, module: str) -> None:
@@ -57,5 +57,6 @@ def reword_for_python(error: LaminarError, module: str) -> None:
 
     if error.args and isinstance(error.args[0], str):
         message = re.sub(r" \(--(input|shuffle-store)\)", "", error.args[0])  # after their names
+        message = message.replace("columns, separated by commas", "columns")
         message = re.sub(r"--(on|hash) (ray|dask|kubernetes|spark|iceberg)\b", r'\1="\2"', message)
         error.args = (re.sub(_FLAG, argument, message), *error.args[1:])

@@ -107,7 +107,8 @@ def sql(
     Requires the ``sql`` extra. For several queries, use a :class:`~laminar.Context`, which starts
     the workers once and keeps tables.
     """
-    return single_call("sql", query, inputs, explain=explain, **options)  # type: ignore[no-any-return]
+    data = {} if inputs is None else checked_data(inputs)
+    return single_call("sql", query, data, explain=explain, **options)  # type: ignore[no-any-return]
 
 
 @overload

@@ -33,7 +33,7 @@ def single_call(method: str, subject: object, data: Any, **options: Any) -> Any:
         host = None
         if workers.on is None and not options.get("explain"):
             size = (workers.sizing() if is_query else workers.function_sizing()).on_this_machine()
-            inputs = {"data": data} if method == "map_batches" else data or {}
+            inputs = {"data": data} if method == "map_batches" else data
             if _seems_valid(inputs, options, size):
                 host = LocalHost(size.workers, workers.network)
                 modules = query.WORKER_MODULES if is_query else compute.WORKER_MODULES

@@ -76,6 +76,8 @@ class CsvOptions:
             )
         if self.date_order not in (None, "dmy", "mdy"):
             raise ConfigError(f"--csv-date-order must be dmy or mdy, got {self.date_order!r}")
+        if any(hasattr(kind, "__arrow_c_schema__") for kind in dict(self.types or {}).values()):
+            raise ConfigError("--csv-types takes the names of types as text, such as 'int32'")
         if self.skip_lines < 0:
             raise ConfigError(f"--csv-skip must be a number of lines, got {self.skip_lines}")
         if len(set(self.names)) < len(self.names) or not all(self.names):

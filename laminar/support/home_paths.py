@@ -24,7 +24,7 @@ def expand_home(path: str | os.PathLike[str], base: str | Path = "") -> str:
         return text
     if _is_used_literally(Path(text), Path(base)):
         folder = Path(text).parts[0]
-        _warn_once(os.path.abspath(Path(base, folder)), os.path.expanduser(folder))
+        _warn_once(text, os.path.abspath(Path(base, folder)), os.path.expanduser(folder))
         return text
     return os.path.expanduser(text)
 
@@ -43,11 +43,12 @@ def _is_used_literally(path: Path, base: Path) -> bool:
 
 
 @lru_cache
-def _warn_once(folder: str, home: str) -> None:
+def _warn_once(path: str, folder: str, home: str) -> None:
     _log.warning(
-        "a path stays in the folder '%s', where an earlier run has left files. To use the home "
+        "%s stays in the folder '%s', where an earlier run has left files. To use the home "
         "folder, let the job finish, move the contents of that folder to %s, and remove it with "
         "rmdir. To keep the files where they are without this warning, start the path with ./",
+        path,
         folder,
         home,
     )

@@ -74,8 +74,8 @@ def run(
 
     Source positions, state and pending output are checkpointed to ``store``. After any failure, the
     same call resumes with exactly-once results. ``workers`` defaults to the number of cores, or to
-    one for at most 1 MiB of files without a function of yours. ``on`` selects a cluster such as
-    ``ray`` or ``dask``; see
+    one for at most 1 MiB of files without event time or a function of yours. ``on`` selects a
+    cluster such as ``ray`` or ``dask``; see
     :func:`~laminar.hosting.clusters.opening.cluster_host` for ``scheduler`` and ``advertise`` too.
     ``admin`` is the ``host:port`` at which to serve ``/metrics``. Progress goes to ``on_progress``,
     and worker failures and output to ``on_event``; both default to standard error.

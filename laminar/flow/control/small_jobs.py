@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def is_small(job: Job) -> bool:
-    """Whether ``job`` reads only a few small files, and calls no code of the user."""
+    """Whether ``job`` reads only a few small files, and gains nothing from more workers."""
     operations = list(_operations(job))
     paths: list[str] = []
     for operation in operations:
@@ -22,7 +22,7 @@ def is_small(job: Job) -> bool:
             if not isinstance(operation.source, Files):
                 return False
             paths += operation.source.inputs
-    return not any(map(_calls_user_code, operations)) and are_small_files(paths)
+    return not any(map(_needs_all_workers, operations)) and are_small_files(paths)
 
 
 def _operations(job: Job) -> Iterator[steps.Operation]:
@@ -34,9 +34,11 @@ def _operations(job: Job) -> Iterator[steps.Operation]:
             yield step.operation
 
 
-def _calls_user_code(operation: steps.Operation) -> bool:
+def _needs_all_workers(operation: steps.Operation) -> bool:
     match operation:
         case steps.Map() | steps.Fold(reduction=steps.Custom()):
+            return True
+        case steps.EventTime():  # one worker reads the files in turn, which can make rows late
             return True
         case steps.Filter(condition):
             return callable(condition)
