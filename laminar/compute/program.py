@@ -205,9 +205,8 @@ class _Computation:
             for partition, result in results.items():
                 converted[partition] = await anyio.to_thread.run_sync(work.rewrite, result, "")
             return converted
-        tasks = []
-        for result in results.values():
-            tasks.append(TaskSpec(sum(file.size_bytes for file in result.files)))
+        sizes = (sum(file.size_bytes for file in result.files) for result in results.values())
+        tasks = [TaskSpec(size_bytes) for size_bytes in sizes]
         calling_stage = max(self.job.stages)
         stage = Stage(
             calling_stage + 1,

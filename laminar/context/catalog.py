@@ -82,10 +82,8 @@ class Catalog:
 
     def with_entries(self, new_entries: Iterable[CatalogEntry]) -> Catalog:
         """Return a copy with ``new_entries``, which replace entries of the same name."""
-        entries = dict(self.entries)
-        for entry in new_entries:
-            entries[entry.input.name] = entry
-        return replace(self, entries=entries)
+        added = {entry.input.name: entry for entry in new_entries}
+        return replace(self, entries={**self.entries, **added})
 
     def without(self, names: Iterable[str]) -> Catalog:
         """Return a copy without the entries and views that have these ``names``."""

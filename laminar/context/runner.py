@@ -142,10 +142,9 @@ class JobRunner:
         if not self._is_remote:
             # pytest changes this variable for each test, which would restart a fixture's workers.
             current["os.environ"] = {**os.environ, "PYTEST_CURRENT_TEST": ""}
-        for key, inherited in self._inherited_state.items():
-            if key in current and current[key] != inherited:
-                self.pools.stop()
-                break
+        common_keys = current.keys() & self._inherited_state.keys()
+        if any(current[key] != self._inherited_state[key] for key in common_keys):
+            self.pools.stop()
         self._inherited_state.update(current)
 
     def _run(

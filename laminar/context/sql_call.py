@@ -84,10 +84,7 @@ class SqlCall(Call[Summary | pa.RecordBatchReader | str]):
 
     def _describe_inputs(self) -> tuple[NamedInput, ...]:
         """Return the inputs of the catalog and of the call, with the call's read options."""
-        inputs = []
-        for named_input in self.state.catalog.inputs:
-            if named_input.name not in self.data:
-                inputs.append(named_input)
+        inputs = [named for named in self.state.catalog.inputs if named.name not in self.data]
         inputs += self.state.describe_inputs(self.data)
         return with_options(inputs, self.read_options.given)
 

@@ -73,10 +73,8 @@ class Storage:
                 on=self._worker_options.on,
                 scheduler=self._worker_options.scheduler,
             )
-            written_inputs = []
-            for original, staged in zip(inputs, staged_inputs, strict=True):
-                if staged != original:
-                    written_inputs.append(staged)
+            pairs = zip(inputs, staged_inputs, strict=True)
+            written_inputs = [staged for original, staged in pairs if staged != original]
             self._take_ownership(written_inputs, cleanup)
         return staged_inputs
 

@@ -97,9 +97,7 @@ def install_modules(packed: str) -> None:
 def _user_modules(
     imported: Iterable[str] = (), *, is_remote: bool = True
 ) -> Iterator[tuple[str, _Module]]:
-    pending: list[ModuleSpec | None] = []
-    for name in filter(None, imported):
-        pending += _along_path(name)
+    pending = [spec for name in imported if name for spec in _along_path(name)]
     searched: set[tuple[str, str]] = set()
     for loaded in list(sys.modules.values()):
         if issubclass(type(loaded), ModuleType):

@@ -10,6 +10,7 @@ slices: a slice has a per-column overhead, which for a wide table exceeds the si
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -99,9 +100,7 @@ class Holding:
     def _keep(self, runs: list[Run]) -> None:
         """Copy ``runs`` and buffer them again, releasing the batches they shared with others."""
         for piece in pieces(runs, MERGED_BYTES_MAX):
-            ends = [0]
-            for run in piece:
-                ends.append(ends[-1] + run.stop - run.start)
+            ends = list(accumulate((run.stop - run.start for run in piece), initial=0))
             partitions = [run.partition for run in piece]
             self.add(_copied(piece), zip(partitions, ends, ends[1:], strict=False))
 

@@ -274,11 +274,10 @@ class Dispatcher:
         """Pause an unresponsive worker, so that its tasks get second attempts."""
         if self.job is None:
             return
-        for task in self._live_tasks_on(member):
-            # A function with side effects may merely hold the GIL, and gets no second attempt.
-            if self.job.stages[task.stage].spec.is_exclusive:
-                return
-        self.scheduler.worker_stalled(member.node, anyio.current_time())
+        stages = (self.job.stages[task.stage] for task in self._live_tasks_on(member))
+        # A function with side effects may merely hold the GIL, and gets no second attempt.
+        if not any(stage.spec.is_exclusive for stage in stages):
+            self.scheduler.worker_stalled(member.node, anyio.current_time())
 
     def _live_tasks_on(self, member: Member) -> list[TaskId]:
         tasks = map(self._task_of, member.attempts)

@@ -319,14 +319,9 @@ class Job:
         """The statistics of the job, which must have ended."""
         seconds = self.seconds
         stages = self.progress.stages(seconds)
-        bytes_shuffled = 0
-        for stage in stages:
-            if not self.stages[stage.number].spec.is_durable:
-                bytes_shuffled += stage.size_bytes
+        shuffles = (stage for stage in stages if not self.stages[stage.number].spec.is_durable)
         reports = list(self.progress.lost_workers)
-        for member in self._members:
-            if member.progress is not None:
-                reports.append(member.progress)
+        reports += [member.progress for member in self._members if member.progress is not None]
         destination = self.request.destination
         if destination.is_private:  # the result goes to the caller
             output = ""
@@ -337,7 +332,7 @@ class Job:
             rows=rows,
             seconds=seconds,
             rows_per_second=rows / seconds,
-            bytes_shuffled=bytes_shuffled,
+            bytes_shuffled=sum(stage.size_bytes for stage in shuffles),
             bytes_sent=sum(report.bytes_sent for report in reports),
             bytes_unencoded=sum(report.bytes_unencoded for report in reports),
             bytes_written=bytes_written,

@@ -58,11 +58,7 @@ class Stage:
 
     def input_stages(self) -> list[int]:
         """The numbers of the stages whose outputs the tasks read, in ascending order."""
-        numbers = set()
-        for task in self.spec.tasks:
-            for source in task.inputs:
-                numbers.add(source.stage)
-        return sorted(numbers)
+        return sorted({source.stage for task in self.spec.tasks for source in task.inputs})
 
     @cached_property
     def definition(self) -> bytes:

@@ -47,9 +47,7 @@ class Tile(NamedTuple):
 
 
 def _unpickled_tile(*pickled_arrays: tuple[tuple[int, ...], str, bytes]) -> Tile:
-    arrays = []
-    for shape, dtype, data in pickled_arrays:
-        arrays.append(np.frombuffer(data, dtype).reshape(shape))
+    arrays = [np.frombuffer(data, dtype).reshape(shape) for shape, dtype, data in pickled_arrays]
     return Tile(*arrays)
 
 

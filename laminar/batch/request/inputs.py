@@ -139,10 +139,8 @@ def _options_for(input_name: str, options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _check_bad_rows_paths(inputs: Sequence[NamedInput]) -> None:
-    paths = []
-    for named_input in inputs:
-        if named_input.reading.bad_rows:
-            paths.append(os.path.realpath(named_input.reading.bad_rows))
+    given = (named_input.reading.bad_rows for named_input in inputs)
+    paths = [os.path.realpath(path) for path in given if path]
     if len(set(paths)) < len(paths):
         raise ConfigError("each input requires its own path for bad rows")
 

@@ -155,11 +155,8 @@ class JobSpec:
 
         If ``partitions`` is None, the planner chooses their number.
         """
-        all_sources: list[str] = []
-        for named_input in inputs:
-            all_sources.extend(named_input.sources)
         return cls(
-            inputs=tuple(all_sources),
+            inputs=tuple(source for named_input in inputs for source in named_input.sources),
             compute=Compute(inputs, choose_partitions=partitions is None),
             partitions=1 if partitions is None else partitions,
             **size._asdict(),

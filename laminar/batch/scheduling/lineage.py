@@ -107,10 +107,7 @@ class Group(Generic[H]):
     @property
     def sources(self) -> list[Task[H]]:
         """The tasks whose outputs the group reads."""
-        tasks = []
-        for span in self.inputs:
-            tasks.extend(span.tasks)
-        return tasks
+        return [task for span in self.inputs for task in span.tasks]
 
     def next_startable(self) -> Task[H] | None:
         """Peek at the waiting task to start first; None if none waits or an input is missing."""
@@ -238,12 +235,10 @@ class Lineage(Generic[H]):
     def _check_new_stage(self, number: int, stage: StageSpec) -> None:
         if number in self.tasks:
             raise ValueError(f"stage {number} exists already")
-        for spec in stage.tasks:
-            for source in spec.inputs:
-                if source.stage not in self._held:
-                    raise ValueError(
-                        f"stage {number} reads stage {source.stage}, which is not held"
-                    )
+        sources = (source for spec in stage.tasks for source in spec.inputs)
+        for source in sources:
+            if source.stage not in self._held:
+                raise ValueError(f"stage {number} reads stage {source.stage}, which is not held")
 
     def _record_running(self, task: Task[H], is_running: bool) -> None:
         """Set ``task.is_running``, and keep the records of its group in step."""

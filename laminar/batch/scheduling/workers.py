@@ -101,10 +101,8 @@ class Workers(Generic[H]):
 
     def shortest_queue(self) -> Worker[H] | None:
         """The least utilized of the workers that have fewer queued tasks than slots."""
-        candidates = []
-        for worker in self:
-            if worker.load < 2 * worker.slots and worker.is_active and worker.reserved_by is None:
-                candidates.append(worker)
+        available = (worker for worker in self if worker.is_active and worker.reserved_by is None)
+        candidates = (worker for worker in available if worker.load < 2 * worker.slots)
         return min(candidates, key=_utilization, default=None)
 
     def newest_idle(self, other_than: Collection[Worker[H]] = ()) -> Worker[H] | None:

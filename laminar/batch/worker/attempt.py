@@ -372,17 +372,13 @@ class Attempt:
 
     def earlier_results(self) -> dict[int, Any]:
         """The results, by partition, of calls that earlier attempts made on the same input rows."""
-        reusable = {}
-        for partition, result in self._earlier_results.items():
-            if result.inputs == self._input_digests:
-                reusable[partition] = result.value
-        return reusable
+        digests, results = self._input_digests, self._earlier_results.items()
+        return {partition: found.value for partition, found in results if found.inputs == digests}
 
     def report_results(self) -> None:
         """Wait until the results of the finished calls are durable, and send them to the driver."""
-        results = {}
-        for partition, value in self.finished_calls.flush().items():
-            results[partition] = CallResult(value, self._input_digests)
+        values = self.finished_calls.flush().items()
+        results = {partition: CallResult(value, self._input_digests) for partition, value in values}
         if results:
             self.worker.send(CallsFinished(self.number, results))
 

@@ -81,10 +81,8 @@ def _user_stack(innermost_frame: FrameType) -> list[tuple[FrameType, int]]:
 
 def _is_in_native_thread(innermost_frame: FrameType) -> bool:
     """Whether a stack has no frame of the modules with which a worker starts its threads."""
-    for frame, _ in traceback.walk_stack(innermost_frame):
-        if _module_name(frame).startswith(_RUNTIME_MODULES):
-            return False
-    return True
+    modules = (_module_name(frame) for frame, _ in traceback.walk_stack(innermost_frame))
+    return not any(module.startswith(_RUNTIME_MODULES) for module in modules)
 
 
 def _module_name(frame: FrameType) -> str:

@@ -72,11 +72,10 @@ class HeavyHitters:
         self._counts -= Counter(dict.fromkeys(self._counts, decrement))
 
     def _format_key(self, key: tuple[Any, ...]) -> str:
-        parts = []
-        for name, value in zip(self._names, key, strict=True):
-            shown_value = "null" if value is None else value
-            parts.append(f"{name} = {shown_value}")
-        text = ", ".join(parts)
+        values = ("null" if value is None else value for value in key)
+        text = ", ".join(
+            f"{name} = {value}" for name, value in zip(self._names, values, strict=True)
+        )
         if len(text) > KEY_CHARACTERS_MAX:
             return f"{text[:KEY_CHARACTERS_MAX]}…"
         return text

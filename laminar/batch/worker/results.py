@@ -100,12 +100,9 @@ def result_storage_error(place: Path | str, error: OSError) -> OutputError:
 
 def durable_output(attempt: Attempt, results: list[TaskFiles]) -> Output:
     """Make a task's ``Output`` from the files of its partitions, and count the rows as written."""
-    rows = 0
-    size_bytes = 0
-    for result in results:
-        for file in result.files:
-            rows += file.rows
-            size_bytes += file.size_bytes
+    files = [file for result in results for file in result.files]
+    rows = sum(file.rows for file in files)
+    size_bytes = sum(file.size_bytes for file in files)
     attempt.count(rows_written=rows)
     return Output(rows, size_bytes, value=results)
 

@@ -20,9 +20,7 @@ def slice_tasks(
 ) -> list[SliceTask]:
     """The tasks for the partitions that are ``due``."""
     splits = plan.inputs[0].plan.splits
-    readers = Counter[int]()
-    for part in plan.slices:
-        readers.update(range(part.first, part.stop))
+    readers = Counter(number for part in plan.slices for number in range(part.first, part.stop))
     preceding = list(preceding_parts(splits, data_name, is_filtered=is_filtered))
     tasks = []
     for partition in due:

@@ -148,9 +148,7 @@ class Inspection:
         self._outer_aggregates(calls, scope)
         outputs = output_columns(node, scope)
         terms = [grouping_term(term, scope, outputs) for term in node["group_expressions"]]
-        sets = []
-        for indices in node["group_sets"]:
-            sets.append([terms[index] for index in indices])
+        sets = [[terms[index] for index in indices] for indices in node["group_sets"]]
         if node["aggregate_handling"] == "FORCE_AGGREGATES":  # GROUP BY ALL
             sets = [outputs]
         if not (sets or calls or node["having"]):

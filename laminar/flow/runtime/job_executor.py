@@ -104,12 +104,9 @@ class Runtime:
 
     def _keep_states(self, cores: Sequence[StageCore]) -> None:
         """Track the states that the stages use, and keep the keyed ones for the next epoch."""
-        self._states, self._kept = {}, {}
-        for core in cores:
-            self._states |= core.states
-        for name, state in self._states.items():
-            if isinstance(state, EvolvingState):
-                self._kept[name] = state
+        self._states = {name: state for core in cores for name, state in core.states.items()}
+        states = self._states.items()
+        self._kept = {name: state for name, state in states if isinstance(state, EvolvingState)}
 
     def _restore(self, epoch: JobEpoch, name: str, empty: AnyState) -> AnyState:
         state: AnyState = self._kept.get(name, empty)

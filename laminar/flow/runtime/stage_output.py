@@ -113,9 +113,7 @@ def abandon_uncommitted(epoch: JobEpoch, writers: Mapping[str, ToSink | ToStaged
     for name, output in outputs.items():
         sharing = [peer for peer in outputs if peer == name or outputs[peer] == output]
         if name == sharing[0]:
-            prepared: list[Json] = []
-            for peer in sharing:
-                prepared += epoch.transactions.get(peer, ())
+            prepared = [share for peer in sharing for share in epoch.transactions.get(peer, ())]
             sinks[name].sink.abandon(epoch.number, _written(prepared))
 
 

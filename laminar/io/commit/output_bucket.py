@@ -309,9 +309,8 @@ class BucketOutput:
         for marker in filter(is_marker, names):
             markers[PurePosixPath(marker).stem.removeprefix(UNFINISHED)] = marker
         run_ids = list(filter(None, markers))
-        for name in names:
-            if not any(run_id in name for run_id in run_ids):
-                return False
+        if not all(any(run_id in name for run_id in run_ids) for name in names):
+            return False
         try:
             texts = all_results(self._bucket.read, markers.values())
         except NotFoundError:  # its run has just finished

@@ -121,13 +121,9 @@ def _settle_json(facts: Sequence[FileFacts], stored: pa.Schema) -> Sequence[File
     if not files:
         return facts
     precision = json_numbers.merged([(fact.precision, fact.schema) for fact in files])
-    exact: set[str] = set()
-    for fact in files:
-        exact.update(name for name in fact.schema.names if name in fact.exact)
-    given = {}
-    for path, field in walk(stored):
-        if pa.types.is_decimal128(field.type) and path[0] not in exact:
-            given[path] = field.type
+    exact = {name for fact in files for name in fact.schema.names if name in fact.exact}
+    decimals = ((path, field.type) for path, field in walk(stored) if path[0] not in exact)
+    given = {path: kind for path, kind in decimals if pa.types.is_decimal128(kind)}
     if not precision.lost and not given:
         return facts
     lost = {path: rounding for path, rounding in precision.lost.items() if path not in given}
@@ -221,12 +217,10 @@ def _has_any_notation(kind: pa.DataType, types: Types | None, rules: Rules) -> b
 
 def _declared_types(facts: Sequence[FileFacts]) -> dict[str, pa.DataType]:
     """The types that have no alternative in some file."""
-    declared = {}
-    for fact in facts:
-        for name, types in zip(fact.schema.names, fact.fitting, strict=False):
-            if types and len(types) == 1:
-                declared[name] = types[0]
-    return declared
+    columns = (
+        pair for fact in facts for pair in zip(fact.schema.names, fact.fitting, strict=False)
+    )
+    return {name: types[0] for name, types in columns if types and len(types) == 1}
 
 
 def _ordered(names: list[str], first: list[str]) -> list[str]:

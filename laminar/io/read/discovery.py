@@ -181,9 +181,8 @@ class _Search:
     def __init__(
         self, kinds: Kinds, rules: Rules = Rules.CURRENT, earlier: Iterable[str] = ()
     ) -> None:
-        self._earlier: set[PurePosixPath] = set()
-        for path in map(_as_path, earlier):
-            self._earlier.update((path, *path.parents))
+        paths = map(_as_path, earlier)
+        self._earlier = {place for path in paths for place in (path, *path.parents)}
         self.notes: list[str] = []
         self._kinds, self._rules = kinds, rules
         self._table_kinds: dict[str, TableKind | None] = {}

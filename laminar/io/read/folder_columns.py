@@ -185,10 +185,7 @@ def _in_case_of_columns(
     for name in named:
         if name.lower() in keys and any(name in fact.schema.names for fact in facts):
             spellings[keys[name.lower()]] = name
-    respelled = []
-    for values in found:
-        respelled.append({spellings.get(name, name): value for name, value in values.items()})
-    return respelled
+    return [{spellings.get(name, name): values[name] for name in values} for values in found]
 
 
 def _precedence(

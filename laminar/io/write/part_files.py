@@ -117,9 +117,8 @@ class FolderFiles:
                 receipts[name] = self._synced.pop(name).result()
             except OSError as error:
                 raise OutputError(f"cannot write {self._folder / name}: {reason(error)}") from error
-        folders: set[Path] = set()
-        for parent in {name.rpartition("/")[0] for name in receipts}:
-            folders.update((Path(parent), *Path(parent).parents))
+        parents = {Path(name.rpartition("/")[0]) for name in receipts}
+        folders = {folder for parent in parents for folder in (parent, *parent.parents)}
         for folder in folders:
             sync_folder(self._folder / folder)
         return receipts

@@ -122,11 +122,8 @@ class _Holder:
 
     def latest_incarnation(self) -> int:
         """Return the peer's highest incarnation among the handles of the unanswered requests."""
-        incarnations = []
-        for request in self.pending.values():
-            for part in request.parts:
-                incarnations.append(part.output._location.incarnation)
-        return max(incarnations)
+        parts = (part for request in self.pending.values() for part in request.parts)
+        return max(part.output._location.incarnation for part in parts)
 
 
 class Fetcher:

@@ -110,9 +110,7 @@ class Merge:
                 targets.append(target)
             self._store.drop_all(earlier_temporaries)
 
-            runs = []
-            for target in targets:
-                runs += self._runs_of(target)
+            runs = [run for target in targets for run in self._runs_of(target)]
             run_sources = [None] * len(runs)
             starts = chain_starts(runs)
         yield from self._merge_runs(runs, run_sources, self._output, sources)

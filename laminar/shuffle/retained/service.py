@@ -259,10 +259,8 @@ class RetainedOutputs:
     async def _free_orphans(self, owner: str, outputs: list[Output], has_left: bool) -> None:
         """Free the ``outputs`` of an ended owner, unless they belong to its new process."""
         await anyio.sleep(OWNER_RESTART_WAIT_S)
-        orphans = []
-        for output in outputs:
-            if not self._owners.is_running_since(owner, output.began_ns):
-                orphans.append(output)
+        is_running_since = self._owners.is_running_since
+        orphans = [output for output in outputs if not is_running_since(owner, output.began_ns)]
         if not orphans:
             return
         if has_left:

@@ -54,10 +54,8 @@ def expire(table: Any) -> None:
     expired = expirable(table.metadata, time.time() * 1000)
     if len(expired) < EXPIRED_AT_ONCE:
         return
-    manifests = {}
-    for snapshot in expired:
-        for manifest in snapshot.manifests(table.io):
-            manifests[manifest.manifest_path] = manifest
+    listed = (manifest for snapshot in expired for manifest in snapshot.manifests(table.io))
+    manifests = {manifest.manifest_path: manifest for manifest in listed}
     expired_ids = [snapshot.snapshot_id for snapshot in expired]
     table.maintenance.expire_snapshots().by_ids(expired_ids).commit()
     oldest = min(manifest.sequence_number or 0 for manifest in manifests.values())

@@ -119,10 +119,8 @@ def _ranges(
     """The usable statistics of each row group. ``stored`` has the file's name for each column."""
     names = {stored[name]: name for name in columns if name in stored}
     names = {column: name for column, name in names.items() if column not in ignored}
-    renamed: list[Ranges] = []
-    for ranges in ranges_of_groups(groups, names):
-        renamed.append({names[column]: known for column, known in ranges.items()})
-    return renamed
+    by_group = ranges_of_groups(groups, names)
+    return [{names[column]: known for column, known in ranges.items()} for ranges in by_group]
 
 
 def _as_folders(source: SourceFile, schema: pa.Schema, metadata: Any) -> frozenset[str]:

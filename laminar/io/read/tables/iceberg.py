@@ -180,9 +180,8 @@ class IcebergVersion:
 
     def _all_columns(self) -> dict[int, pa.Field[Any]]:
         """A delete file may name a column that was dropped since."""
-        fields = {}
-        for schema in (*self.table.schemas().values(), self.table.schema()):
-            fields.update({field.field_id: field for field in schema.fields})
+        schemas = (*self.table.schemas().values(), self.table.schema())
+        fields = {field.field_id: field for schema in schemas for field in schema.fields}
         columns = {}
         for number, field in fields.items():
             if field.field_type.is_primitive:
