@@ -11,8 +11,8 @@ import signal
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
-from types import TracebackType
-from typing import Final, Protocol, Self
+from contextlib import AbstractAsyncContextManager
+from typing import Final, Protocol
 
 from laminar.hosting.links.network import WorkerNetwork
 from laminar.support.redaction import without_secrets
@@ -111,7 +111,7 @@ class WorkerProcess(ABC):
             on_stderr(text)
 
 
-class Host(Protocol):
+class Host(AbstractAsyncContextManager["Host"], Protocol):
     """Starts workers within its ``async with`` block."""
 
     workers: int
@@ -122,15 +122,6 @@ class Host(Protocol):
     @property
     def network(self) -> WorkerNetwork:
         """The settings with which a node in this process joins the workers' network."""
-
-    async def __aenter__(self) -> Self: ...
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> bool | None: ...
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> WorkerProcess:
         """Start ``python -m module``; the process may be queued until a machine is available.

@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
 from dataclasses import replace
-from types import TracebackType
 from typing import Any, Self
 
 import anyio
@@ -166,17 +165,12 @@ class ShuffleReceiver:
             raise
         return refuse_after_fork(self, "receiver", "local_addr")
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         if is_inherited(self):
             return
         try:
             try:
-                if exc_type is None:
+                if exc is None:
                     await outlast_outage(self._peers.sessions.values(), self._connections)
             finally:
                 self.acceptor.stop()

@@ -9,7 +9,6 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
-from types import TracebackType
 from typing import Self
 
 import anyio
@@ -132,17 +131,12 @@ class ShuffleSender:
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         return refuse_after_fork(self, "sender")
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         if is_inherited(self):
             return
         failures: dict[str, LaminarError] = {}
         try:
-            if exc_type is None:
+            if exc is None:
                 failures = await self._drain()
         finally:  # also when that is cancelled
             self.closed = True

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Protocol, Self
 
 from laminar.io.commit.output_bucket import BucketOutput
@@ -46,12 +45,7 @@ class Output(Protocol):
     def __enter__(self) -> Self:
         """Check that the output may be written, and remove the leftovers of killed runs."""
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         """Clean up."""
 
     def save(self, manifest: bytes) -> None:

@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import PurePosixPath
-from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from laminar.errors import NotFoundError, OutputError, StoreError
@@ -101,12 +100,7 @@ class BucketOutput:
                 self._abort(lambda name: True)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         try:
             if isinstance(error, outputs.STARTS_OVER):
                 self.check_owner()  # by starting over, a fenced run would fence its successor

@@ -21,7 +21,6 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import takewhile
 from pathlib import Path
-from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from laminar.errors import OutputError
@@ -122,12 +121,7 @@ class Staging:
         self._check_place()
         self._check_output()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         self._in_use.close()
         if self._published or self._hidden("commit").exists():  # the next run repairs a commit
             return

@@ -7,7 +7,6 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
-from types import TracebackType
 from typing import Self
 
 import anyio
@@ -132,12 +131,7 @@ class Exchange:
             raise
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         if is_inherited(self):
             return
         try:
