@@ -243,10 +243,8 @@ class Lineage(Generic[H]):
     def _record_running(self, task: Task[H], is_running: bool) -> None:
         """Set ``task.is_running``, and keep the records of its group in step."""
         group = task.group
-        if is_running and not task.is_running:
-            group.running_count += 1
-        elif task.is_running and not is_running:
-            group.running_count -= 1
+        if is_running != task.is_running:
+            group.running_count += 1 if is_running else -1
         task.is_running = is_running
         if is_running or task.is_finished:
             group.started[task] = None
@@ -269,10 +267,8 @@ class Lineage(Generic[H]):
             else:
                 group.waiting.pop(task, None)
 
-            if group.waiting and not had_waiting:
-                worklist.extend(_add_demand(group.inputs))
-            elif had_waiting and not group.waiting:
-                worklist.extend(_remove_demand(group.inputs))
+            if bool(group.waiting) != had_waiting:
+                worklist.extend(_change_demand(group.inputs, 1 if group.waiting else -1))
 
     def _enqueue(self, group: Group[H]) -> None:
         if group.waiting and not group.is_queued and group.has_inputs:
@@ -309,22 +305,13 @@ def _start_order(stage: StageSpec) -> list[int]:
     return sorted(range(len(stage.tasks)), key=priority, reverse=True)
 
 
-def _add_demand(spans: Iterable[_Span[H]]) -> list[Task[H]]:
-    """Count one more waiting reader of ``spans``; return the tasks that may now have to run."""
+def _change_demand(spans: Iterable[_Span[H]], readers: int) -> list[Task[H]]:
+    """Add to the waiting ``readers`` of ``spans``; return the tasks whose need may have changed."""
     affected_tasks: list[Task[H]] = []
     for span in spans:
-        span.demand += 1
-        if span.demand == 1:
-            affected_tasks.extend(span.missing)
-    return affected_tasks
-
-
-def _remove_demand(spans: Iterable[_Span[H]]) -> list[Task[H]]:
-    """Count one waiting reader of ``spans`` less; return the tasks that may now be unneeded."""
-    affected_tasks: list[Task[H]] = []
-    for span in spans:
-        span.demand -= 1
-        if span.demand == 0:
+        was_needed = span.demand > 0
+        span.demand += readers
+        if was_needed != (span.demand > 0):
             affected_tasks.extend(span.missing)
     return affected_tasks
 

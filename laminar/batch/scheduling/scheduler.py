@@ -125,7 +125,7 @@ class Scheduler(Generic[H]):
             return
         for number in list(worker.attempts):
             may_have_caused_crash = crashed and number not in worker.flushing
-            self._fail_attempt(number, reason, crashed=may_have_caused_crash)
+            self.attempt_failed(number, reason, crashed=may_have_caused_crash)
         self.outputs_lost(list(worker.outputs), reason)
         self._holders.requeue_copies_to(worker)
         self._placement.assignments.withdraw(worker)
@@ -176,12 +176,18 @@ class Scheduler(Generic[H]):
         if task.stage.replaces_inputs:
             self._drop_replaced_inputs(task.group)
 
-    def attempt_failed(self, number: int, reason: str) -> bool:
+    def attempt_failed(self, number: int, reason: str, *, crashed: bool = False) -> bool:
         """End an attempt without an output. The task runs again if it is still needed.
 
         Returns False if the attempt was cancelled, so that its error must not fail the job.
         """
-        return self._fail_attempt(number, reason)
+        attempt = self._attempts.end(number)
+        if attempt is None or attempt.is_cancelled:
+            return False
+        self._retries.record_setback(attempt.task.id, reason, crashed=crashed)
+        has_other_attempt = bool(self._attempts.live(attempt.task))
+        self._lineage.set_running(attempt.task, has_other_attempt)
+        return True
 
     def attempt_raised(self, number: int, retry_at: float) -> None:
         """End an attempt in which the user's code has failed, and retry at time ``retry_at``.
@@ -195,7 +201,7 @@ class Scheduler(Generic[H]):
     def disk_full(self, number: int, reason: str) -> None:
         """End an attempt that ran out of disk space. The worker frees some, or is excluded."""
         attempt = self._attempts.by_number.get(number)
-        if attempt is None or not self._fail_attempt(number, reason):
+        if attempt is None or not self.attempt_failed(number, reason):
             return
         worker = attempt.worker
         if number < worker.evicted_before:
@@ -310,16 +316,6 @@ class Scheduler(Generic[H]):
                 self._orders.append(Complete(stage, tuple(self.outputs(all_tasks))))
 
     # -- changes of state --------------------------------------------------------------------
-
-    def _fail_attempt(self, number: int, reason: str, *, crashed: bool = False) -> bool:
-        """End an attempt without an output; return whether it was live."""
-        attempt = self._attempts.end(number)
-        if attempt is None or attempt.is_cancelled:
-            return False
-        self._retries.record_setback(attempt.task.id, reason, crashed=crashed)
-        has_other_attempt = bool(self._attempts.live(attempt.task))
-        self._lineage.set_running(attempt.task, has_other_attempt)
-        return True
 
     def _invalidate(self, stale_readers: list[Task[H]]) -> None:
         """Discard the work of tasks that depend on an output whose rerun gave other rows."""

@@ -49,6 +49,7 @@ from laminar.shuffle.stored.upload import Upload
 from laminar.storage.cloud.retries import mark_reached, no_retries_once
 from laminar.support.error_groups import root_cause
 from laminar.support.task_clock import in_phase
+from laminar.support.units import plural
 
 RESULTS_AGE_S: Final = 0.25
 """A running task reports the result of a finished call after this time. Most tasks end sooner, and
@@ -351,11 +352,11 @@ class Executor:
     def _progress(self, job: _Job, now: float) -> WorkerProgress:
         traffic = self._traffic()
         at_start = job.traffic_at_start
-        state = _describe_load(len(self._attempts))
+        running = len(self._attempts)
         with job.state.lock:
             totals = job.state.totals
             return WorkerProgress(
-                state=state,
+                state=plural(running, "task") if running else "idle",
                 rows_read=totals["rows_read"],
                 bytes_read=totals["bytes_read"],
                 bytes_held=totals["bytes_held"],
@@ -374,14 +375,6 @@ class Executor:
 def _after_upload(upload: Upload, output: Output) -> Output:
     upload.wait_until_durable()
     return output
-
-
-def _describe_load(running_tasks: int) -> str:
-    if running_tasks == 0:
-        return "idle"
-    if running_tasks == 1:
-        return "1 task"
-    return f"{running_tasks} tasks"
 
 
 def _prepare_work(attempt: Attempt, argument: object) -> _Step:
