@@ -124,7 +124,7 @@ class FunctionCall(Call[Summary | pa.RecordBatchReader]):
             function,
             self.monitor,
             writes_files=self.out is not None or self.into is not None,
-            call_options=self.call_options,
+            calls=self.call_options,
             identity=identity,
             reads_files=_are_files(inputs),
         )

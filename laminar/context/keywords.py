@@ -20,13 +20,6 @@ from laminar.batch.request.keywords import (
 from laminar.batch.request.options import Columns, Parameters
 from laminar.batch.request.worker_options import WorkerKeywords
 
-SINGLE_INPUT_GROUPS: Final = (
-    TargetKeywords,
-    InputKeywords,
-    WriteKeywords,
-    CallKeywords,
-    ReportKeywords,
-)
 SHARED_GROUPS: Final = (
     TargetKeywords,
     InputKeywords,
@@ -36,6 +29,7 @@ SHARED_GROUPS: Final = (
     ReportKeywords,
 )
 """The groups of a call with named inputs."""
+SINGLE_INPUT_GROUPS: Final = tuple(group for group in SHARED_GROUPS if group is not ReadKeywords)
 
 INPUTS_REMEDY: Final = "name each input, as in {'orders': 'orders/'}"
 

@@ -7,25 +7,24 @@ reused from job to job, and restart if the user's modules or the environment hav
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from laminar import compute, query
 from laminar.batch.driver.pool import Pool
 from laminar.batch.driver.running import Program, run_program
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.report.monitor import Monitor
-from laminar.batch.request.options import CallOptions, Name, WriteOptions
+from laminar.batch.request.options import Name, WriteOptions
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary, log_notes
 from laminar.compute.function import PackedFunction
-from laminar.compute.resume.identity import Identity
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import WorkerPools
 from laminar.hosting.user_modules import module_sources
@@ -59,12 +58,9 @@ class JobRunner:
     def start_workers(self) -> None:
         """Start local workers and wait until they are ready, or request workers of a cluster."""
         has_sql = find_spec("datafusion") is not None
-        if has_sql:
-            sizing = self.query_sizing
-            modules = [*query.WORKER_MODULES, *TEXT_HASHING_MODULES]
-        else:
-            sizing = self.function_sizing
-            modules = [*compute.WORKER_MODULES, *TEXT_HASHING_MODULES]
+        sizing = self.query_sizing if has_sql else self.function_sizing
+        task_modules = query.WORKER_MODULES if has_sql else compute.WORKER_MODULES
+        modules = [*task_modules, *TEXT_HASHING_MODULES]
         self._stop_stale_workers(runs_user_code=False)
         self.pools.reserve(sizing)
         self.pools.run(sizing, modules, Pool.start)
@@ -103,29 +99,15 @@ class JobRunner:
         return self._run(program, self.query_sizing, query.WORKER_MODULES, monitor)
 
     def run_function(
-        self,
-        spec: JobSpec,
-        function: PackedFunction,
-        monitor: Monitor,
-        *,
-        writes_files: bool,
-        call_options: CallOptions,
-        identity: Callable[[], Identity] | None,
-        reads_files: bool,
+        self, spec: JobSpec, function: PackedFunction, monitor: Monitor, **options: Any
     ) -> Summary:
-        """Reserve workers, and call ``function`` on each partition."""
+        """Reserve workers, and run a ``FunctionProgram`` that has these ``options``."""
         from laminar.compute.program import FunctionProgram
 
         self._stop_stale_workers(runs_user_code=True)
         size = self.pools.reserve(self.function_sizing)
         program = FunctionProgram.of(
-            spec.resized(size),
-            function,
-            writes_files=writes_files,
-            is_remote=self._is_remote,
-            calls=call_options,
-            identity=identity,
-            reads_files=reads_files,
+            spec.resized(size), function, is_remote=self._is_remote, **options
         )
         return self._run(program, self.function_sizing, compute.WORKER_MODULES, monitor)
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from pyarrow.fs import FileInfo, FileSelector, FileSystem
+from pyarrow.fs import FileSelector
 
 from laminar.batch.request.distributed_input import engine_of
 from laminar.batch.request.inputs import Data, with_staged
@@ -134,13 +134,9 @@ def _first_sources(inputs: Iterable[NamedInput]) -> set[str]:
 
 def _list_part_files(folder: str) -> tuple[str, ...]:
     try:
-        files = on_filesystem(folder, _list_folder)
+        files = on_filesystem(folder, lambda system, path: system.get_file_info(FileSelector(path)))
     except OSError as error:
         raise OutputError(f"cannot list {display_name(folder)}: {reason(error)}") from error
     names = [file.base_name for file in files if file.base_name.startswith("part-")]
     names.sort(key=natural_key)
     return tuple(below(folder, name) for name in names)
-
-
-def _list_folder(filesystem: FileSystem, path: str) -> list[FileInfo]:
-    return filesystem.get_file_info(FileSelector(path))

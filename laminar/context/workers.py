@@ -75,10 +75,10 @@ class WorkerPools:
             del self._worker_sets[sizing]
             existing.cleanup.close()
 
+        cluster = None
         if self._options.on is not None:
             self.stop()  # workers of another size would hold the cluster's cores
-        cluster = None
-        if self._options.on is not None:  # Ray and Dask may tie their client to a thread
+            # Ray and Dask may tie their client to a thread.
             cluster = self.caller.run(partial(open_cluster, self._options, sizing, is_elastic=True))
         if cluster:
             worker_set = _WorkerSet(cluster.size, cluster)

@@ -6,7 +6,7 @@ import argparse
 import io
 import json
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -62,9 +62,9 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         job, analyzed = replace(job, text=text), heading == "analyze"
         monitor.is_watched |= analyzed
         if heading == "explain" and arguments.json:
-            return _print(iter([json.dumps({"plan": explain(job, cache)})]))
+            return _print([json.dumps({"plan": explain(job, cache)})])
         if arguments.explain or heading == "explain":
-            return _print(iter([explain(job, cache)]))
+            return _print([explain(job, cache)])
         if cluster := open_cluster(options, sizing, is_elastic=True):
             kept.callback(cluster.close)
             job = replace(job, spec=job.spec.resized(cluster.size))
@@ -85,9 +85,7 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         if not analyzed:
             return _print_result(job, arguments.json, summary)
     if arguments.json:
-        return _print(
-            iter([json.dumps(shuffle.json_object(summary) | {"plan": monitor.analysis()})])
-        )
+        return _print([json.dumps(shuffle.json_object(summary) | {"plan": monitor.analysis()})])
     return _print(map(printable, monitor.analysis().split("\n")))
 
 
@@ -150,7 +148,7 @@ def _print_result(job: SqlJob, as_json: bool, summary: Summary) -> int:
     return _print(json_lines(rows) if as_json else table_lines(rows))
 
 
-def _print(lines: Iterator[str]) -> int:
+def _print(lines: Iterable[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack a character of the result
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
