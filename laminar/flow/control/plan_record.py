@@ -6,7 +6,7 @@ Up to format 3, steps were a list of entries in the order of their numbers, with
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from graphlib import TopologicalSorter
 from itertools import count, starmap, zip_longest
 from typing import Final
@@ -132,24 +132,22 @@ def write_record(store: Store, job: str, record: PlanRecord) -> None:
 
 def entries(plan: Plan) -> list[Entry]:
     """The steps of a newly numbered ``plan``, as format 3 stored them."""
-    return list(_entries(plan))
-
-
-def _entries(plan: Plan) -> Iterator[Entry]:
+    steps: list[Entry] = []
     for source in plan.sources:
         links = [branch.name for branch in source.outputs if branch.name.isdigit()]
-        yield {"op": "read", "kind": source.source.kind, "links": links}
+        steps.append({"op": "read", "kind": source.source.kind, "links": links})
     numbered = {int(stage.name): stage for stage in plan.stages if not stage.has_dead_letters}
     for _, stage in sorted(numbered.items()):
         for link in stage.inputs:
-            yield {"op": "input", "key": list(link.columns), "side": link.side}
+            steps.append({"op": "input", "key": list(link.columns), "side": link.side})
         if stage.operator is not None:
-            yield operator_entry(stage.operator)
+            steps.append(operator_entry(stage.operator))
         for branch in stage.outputs:
             if branch.sink is None:
-                yield {"op": "send", "link": branch.name}
+                steps.append({"op": "send", "link": branch.name})
             else:
-                yield {"op": "write", "kind": branch.sink.kind}
+                steps.append({"op": "write", "kind": branch.sink.kind})
+    return steps
 
 
 def _graph_of_entries(steps: Sequence[Entry]) -> Graph:

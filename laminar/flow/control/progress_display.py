@@ -39,7 +39,7 @@ def describe(progress: Progress) -> str:
     if progress.checkpoint:
         size_mib, took_s = progress.checkpoint_bytes / (1 << 20), progress.checkpoint_s
         parts.append(f"checkpoint {progress.checkpoint} ({size_mib:,.1f} MiB, {took_s:.2f} s)")
-    parts.append("1 worker" if progress.workers == 1 else f"{progress.workers} workers")
+    parts.append(plural(progress.workers, "worker"))
     if progress.restarts:
         parts.append(f"{progress.restarts} replaced")
     return "  ".join(parts)

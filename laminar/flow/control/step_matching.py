@@ -140,11 +140,8 @@ class _Matcher:
     def _same_inputs(self, new: Node, old: Node) -> bool:
         """Whether each side still has an input that it had."""
         known = {(edge.side, edge.origin) for edge in old.inputs}
-        kept = set()
-        for edge in new.inputs:
-            origin = self._matches.get(edge.origin)
-            if origin and (edge.side, origin.key) in known:
-                kept.add(edge.side)
+        origins = ((edge.side, self._matches.get(edge.origin)) for edge in new.inputs)
+        kept = {side for side, origin in origins if origin and (side, origin.key) in known}
         return kept == {edge.side for edge in new.inputs}
 
     def _is_open(self, pair: _Pair) -> bool:

@@ -207,15 +207,14 @@ class ParquetFile:
         return admitted
 
     def _append(self, rows: pa.Table) -> None:
-        if self._writer is None:
-            self._writer = self._open()
+        writer = self._writer or self._open()
         rows = with_used_categories(rows, self._encoding.categoricals)
         if long_values.exceeds(rows, self._budget.row_group_bytes):
             with self._budget.long_value_lock:
-                self._writer.write(unified(rows))
+                writer.write(unified(rows))
                 release_freed_memory()
         else:
-            self._writer.write(unified(rows))
+            writer.write(unified(rows))
         self._buffered.flush()
         self._file.appended(self._sink)
 
@@ -243,9 +242,7 @@ class ParquetFile:
         with write_errors(self._file):
             if self._spill is not None:
                 self._append_spilled(self._spill)
-            if self._writer is None:
-                self._writer = self._open()
-            self._writer.close()
+            (self._writer or self._open()).close()
             self._writer = None  # frees its row group metadata
             self._buffered.close()
             return self._file.finish()
@@ -254,7 +251,8 @@ class ParquetFile:
         self._sink = self._file.open()
         buffer_bytes = min(BUFFER_BYTES_MAX, BUFFER_BYTES_PER_COLUMN * self._encoding.column_chunks)
         self._buffered = pa.BufferedOutputStream(self._sink, max(1, buffer_bytes))
-        return ParquetWriter(self._buffered, self._encoding.parquet_setup)
+        self._writer = ParquetWriter(self._buffered, self._encoding.parquet_setup)
+        return self._writer
 
 
 def _parquet_setup(encoding: Encoding) -> WriterSetup:

@@ -319,9 +319,6 @@ class Fetcher:
             read.plan.resolve(part, selection)
             read.wake()
 
-    def _send_probe(self, peer: NodeId) -> None:
-        self._send(peer, None)
-
     def _send(self, peer: NodeId, pending: _PendingRequest | None) -> None:
         holder = self._holders.setdefault(peer, _Holder())
         number = next(self._request_numbers)
@@ -423,7 +420,7 @@ class Fetcher:
                 reason = f"{peer} has not answered within busy_timeout_s ({silent_s:g} s)"
                 self._mark_holder_lost(RemoteError(reason, peer=peer))
             elif silent_s > 0 and queued == consumed:
-                self._send_probe(peer)
+                self._send(peer, pending=None)  # a probe
 
             is_warning_due = silent_s - tick_s < config.stall_warning_s <= silent_s
             if is_warning_due and peer in self._holders:

@@ -251,10 +251,8 @@ class RetainedOutputs:
         """
         self.fetcher.member_changed(member, incarnation, gone=gone, has_left=has_left)
         has_ended = self._owners.member_changed(member, incarnation, gone=gone, has_left=has_left)
-        if has_ended:
-            outputs = self.store.owned_by(member)
-            if outputs:
-                self._tasks.start_soon(self._free_orphans, member, outputs, has_left)
+        if has_ended and (outputs := self.store.owned_by(member)):
+            self._tasks.start_soon(self._free_orphans, member, outputs, has_left)
 
     async def _free_orphans(self, owner: str, outputs: list[Output], has_left: bool) -> None:
         """Free the ``outputs`` of an ended owner, unless they belong to its new process."""
@@ -364,12 +362,8 @@ class RetainedOutputs:
 
 
 def _readable_handles(outputs: list[Output]) -> list[ShuffleOutput]:
-    handles = []
-    for output in outputs:
-        handle = output.handle()
-        if handle is not None:
-            handles.append(handle)
-    return handles
+    handles = (output.handle() for output in outputs)
+    return [handle for handle in handles if handle is not None]
 
 
 async def _run_steps(steps: Iterator[bool]) -> None:
