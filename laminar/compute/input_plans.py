@@ -67,8 +67,7 @@ class InputPlans:
 
     def file_names(self) -> Iterator[str]:
         """The names of the files of all inputs."""
-        for files in self.files.values():
-            yield from (file.name for file in files)
+        return (file.name for files in self.files.values() for file in files)
 
     def schemas(self) -> dict[str, pa.Schema]:
         """The columns that are read, as they are stored."""

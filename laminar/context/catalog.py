@@ -108,8 +108,5 @@ def is_mentioned(name: str, statements: Iterable[str]) -> bool:
 
 
 def _has_relative_path(named_input: NamedInput) -> bool:
-    for source in named_input.sources:
-        is_absolute = source.startswith("iceberg:") or is_uri(source) or os.path.isabs(source)
-        if not is_absolute:
-            return True
-    return False
+    paths = (source for source in named_input.sources if not is_uri(source))
+    return not all(path.startswith("iceberg:") or os.path.isabs(path) for path in paths)

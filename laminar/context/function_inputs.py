@@ -55,10 +55,8 @@ def resolve_function_inputs(
             raise ConfigError(f"both inputs and broadcast have data for {min(duplicates)!r}")
         data |= checked_data(broadcast)
 
-    from_catalog = []
-    for name in dict.fromkeys(names + broadcast_names):
-        if name in kinds and name not in data:
-            from_catalog.append(_input_from_catalog(catalog, name))
+    known = [name for name in dict.fromkeys(names + broadcast_names) if name in kinds]
+    from_catalog = [_input_from_catalog(catalog, name) for name in known if name not in data]
     return FunctionInputs(from_catalog, data, broadcast_names)
 
 

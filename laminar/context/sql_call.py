@@ -123,12 +123,9 @@ class SqlCall(Call[Summary | pa.RecordBatchReader | str]):
     def _without_unused_data(self, inputs: Sequence[NamedInput], script: str) -> list[NamedInput]:
         """Omit the in-memory inputs that ``script`` does not name, so that they stay unread."""
         statements = [script, *self.state.catalog.views.needed_by(script).values()]
-        remaining = []
-        for named_input in inputs:
-            is_in_files = named_input.sources != (STREAM,)
-            if is_in_files or is_mentioned(named_input.name, statements):
-                remaining.append(named_input)
-        return remaining
+        in_memory = (named.name for named in inputs if named.sources == (STREAM,))
+        unused = {name for name in in_memory if not is_mentioned(name, statements)}
+        return [named for named in inputs if named.name not in unused]
 
     def _prepare_runner(
         self, job: SqlJob, inputs: Sequence[NamedInput], explains: bool

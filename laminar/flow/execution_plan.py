@@ -74,10 +74,9 @@ class Branch:
     @property
     def event_time(self) -> EventTime | None:
         """The last event-time operation, which generates the watermarks."""
-        for operation in reversed(self.operations):
-            if isinstance(operation, EventTime):
-                return operation
-        return None
+        return next(
+            (step for step in reversed(self.operations) if isinstance(step, EventTime)), None
+        )
 
     @property
     def up_to_event_time(self) -> tuple[Stateless, ...]:

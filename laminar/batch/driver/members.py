@@ -84,9 +84,8 @@ class Member(PoolMember):
         """Write the queued commands to the process in batches, until :meth:`close`."""
         with self._unsent, self._outbox:
             async for data in self._outbox:
-                commands = [data]
-                for _ in range(self._outbox.statistics().current_buffer_used):
-                    commands.append(self._outbox.receive_nowait())
+                queued = self._outbox.statistics().current_buffer_used
+                commands = [data, *(self._outbox.receive_nowait() for _ in range(queued))]
                 await self.worker.process.write(b"".join(commands))
 
     def close(self) -> None:

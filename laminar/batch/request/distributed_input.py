@@ -143,11 +143,8 @@ def _empty_ray_block(dataset: Any, name: str) -> pa.Table:
     schema = dataset.schema()
     if schema is None or not schema.names:
         raise InputError(f"{name} is a Ray Dataset with no rows and no schema")
-    fields = []
-    for column, ray_type in zip(schema.names, schema.types, strict=True):
-        arrow_type = ray_type if isinstance(ray_type, pa.DataType) else pa.null()
-        fields.append((column, arrow_type))
-    return pa.schema(fields).empty_table()
+    types = [kind if isinstance(kind, pa.DataType) else pa.null() for kind in schema.types]
+    return pa.schema(zip(schema.names, types, strict=True)).empty_table()
 
 
 def _stage_dask(

@@ -114,12 +114,8 @@ class DeltaVersion:
             return {name: name for name in schema.names} if fits else {}
         stored = {field.name: field.stored_names[0] for field in fields}
         by_stored = {field.stored_names[0]: field.name for field in latest_fields}
-        found = {}
-        for name in schema.names:
-            stored_name = stored.get(name, name)
-            if stored_name in by_stored:
-                found[name] = by_stored[stored_name]
-        return found
+        stored_names = {name: stored.get(name, name) for name in schema.names}
+        return {name: by_stored[kept] for name, kept in stored_names.items() if kept in by_stored}
 
     def _renew_credentials(self) -> None:
         """``deltalake`` keeps the token that it was given, and a stream can outlast that."""
