@@ -16,8 +16,9 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import BlockSlice, Run
 from laminar.arrow.buffer.decoding import BlockDecoder, HeaderCache
-from laminar.arrow.buffer.segments import Numbers, Step
+from laminar.arrow.buffer.segments import Step
 from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.row_sizes import bounded_spans
 from laminar.errors import ProtocolError, SpillError
 
 READ_BYTES_MIN: Final = 256 << 10
@@ -57,16 +58,6 @@ def chain_starts(runs: Sequence[Run]) -> list[int]:
     ]
 
 
-def windows(sizes: Numbers, window_bytes: int) -> Iterator[range]:
-    """Cover ``sizes`` with ranges that have up to ``window_bytes``, or one larger partition."""
-    ends = np.append(0, np.cumsum(sizes, dtype=np.int64))
-    first = 0
-    while first < len(sizes):
-        stop = max(first + 1, int(ends.searchsorted(ends[first] + window_bytes, "right")) - 1)
-        yield range(first, stop)
-        first = stop
-
-
 def merge_steps(
     runs: Sequence[Run], concatenator: Concatenator, memory: MergeMemory
 ) -> Iterator[Step]:
@@ -82,7 +73,8 @@ def merge_steps(
     cursors = [
         _Cursor(run, position, concatenator, cache, read_bytes) for position, run in enumerate(runs)
     ]
-    for window in windows(sizes, memory.window_bytes):
+    for span in bounded_spans(sizes, memory.window_bytes):
+        window = range(span.start, span.stop)
         reached = np.flatnonzero((firsts < window.stop) & (lasts >= window.start)).tolist()
         batches = (batch for position in reached for batch in cursors[position].take(window))
         if len(window) == 1:

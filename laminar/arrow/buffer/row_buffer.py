@@ -9,13 +9,15 @@ slices: a slice has a per-column overhead, which for a wide table exceeds the si
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.codec import size_of
+from laminar.arrow.row_sizes import bounded_spans
 from laminar.arrow.unifying import concat
 from laminar.partition.gather import is_view
 from laminar.support.schema_cache import once_per_schema
@@ -99,7 +101,7 @@ class Holding:
 
     def _keep(self, runs: list[Run]) -> None:
         """Copy ``runs`` and buffer them again, releasing the batches they shared with others."""
-        for piece in pieces(runs, MERGED_BYTES_MAX):
+        for piece in _pieces(runs):
             ends = list(accumulate((run.stop - run.start for run in piece), initial=0))
             partitions = [run.partition for run in piece]
             self.add(_copied(piece), zip(partitions, ends, ends[1:], strict=False))
@@ -107,7 +109,7 @@ class Holding:
 
 def merged(runs: list[Run]) -> list[pa.RecordBatch]:
     """Copy the rows of all runs into one batch, or several above ``MERGED_BYTES_MAX``."""
-    return [_copied(piece) for piece in pieces(runs, MERGED_BYTES_MAX)]
+    return [_copied(piece) for piece in _pieces(runs)]
 
 
 @once_per_schema
@@ -121,18 +123,10 @@ def is_flat(schema: pa.Schema) -> bool:
     )
 
 
-def pieces(runs: list[Run], bytes_max: int) -> Iterator[list[Run]]:
-    """Group consecutive runs up to ``bytes_max``; a larger run is a group by itself."""
-    piece: list[Run] = []
-    size = 0
-    for run in runs:
-        if piece and size + run.size_bytes > bytes_max:
-            yield piece
-            piece, size = [], 0
-        piece.append(run)
-        size += run.size_bytes
-    if piece:
-        yield piece
+def _pieces(runs: list[Run]) -> list[list[Run]]:
+    """Group consecutive runs up to ``MERGED_BYTES_MAX``; a larger run is a group by itself."""
+    sizes = np.array([run.size_bytes for run in runs], np.int64)
+    return [runs[span] for span in bounded_spans(sizes, MERGED_BYTES_MAX)]
 
 
 def _copied(runs: list[Run]) -> pa.RecordBatch:

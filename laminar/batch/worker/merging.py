@@ -11,9 +11,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from laminar.arrow.buffer.merging import bounded, windows
+from laminar.arrow.buffer.merging import bounded
 from laminar.arrow.buffer.segments import Step
 from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.row_sizes import bounded_spans
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.batch.exchange.shares import Portion
 from laminar.batch.protocol import Output
@@ -58,8 +59,8 @@ class MergeWork:
         ranges = range_numbers.tolist()
         range_bytes = np.array([source._sizes for source in sources], np.int64).sum(axis=0)
         partition_column = len(concatenator.schema) - 1
-        for window in windows(range_bytes, self.window_bytes):
-            batches = attempt.read(sources, ranges[window.start : window.stop])
+        for window in bounded_spans(range_bytes, self.window_bytes):
+            batches = attempt.read(sources, ranges[window])
             for group in bounded(batches, concatenator, self.window_bytes):
                 row_partitions = np.concatenate(list(map(numbers_of, group)))
                 group[:] = [batch.remove_column(partition_column) for batch in group]
