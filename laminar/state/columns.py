@@ -8,7 +8,6 @@ block. For any other type, the cell holds a position in a :class:`~.heap.Heap`.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
 import numpy as np
@@ -286,9 +285,9 @@ class HeapColumn:
     def frozen(self, slots: Slots) -> Frozen:
         """See :class:`Column`."""
         if not len(self._cells):
-            return partial(self._heap.snapshot().gather, np.zeros(len(slots), np.int64))
+            return self._heap.frozen(np.zeros(len(slots), np.int64))
         places = np.where(slots >= 0, self._cells.take(slots), 0)
-        return partial(self._heap.snapshot().gather, places)
+        return self._heap.frozen(places)
 
     def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
         """See :class:`Column`."""

@@ -7,8 +7,8 @@ geometrically, so there are few chunks and a value is copied a logarithmic numbe
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -21,29 +21,6 @@ Positions = npt.NDArray[np.int64]
 
 SLACK_BYTES: Final = 16 << 20
 """A heap of up to this size is not worth compacting."""
-
-
-@dataclass(frozen=True, slots=True)
-class HeapSnapshot:
-    """An immutable snapshot of a heap."""
-
-    chunks: Sequence[pa.Array[Any]]
-
-    def gather(self, positions: Positions) -> pa.Array[Any]:
-        """Copy the values at ``positions``, in that order, into a new array."""
-        starts = np.cumsum([0, *map(len, self.chunks)])
-        chunk_of = np.searchsorted(starts, positions, "right") - 1
-        order, parts = [], []
-        for number, chunk in enumerate(self.chunks):
-            here = np.flatnonzero(chunk_of == number)
-            if len(here) == len(positions):
-                return gather(chunk, positions - starts[number])
-            if len(here):
-                order.append(here)
-                parts.append(gather(chunk, positions[here] - starts[number]))
-        back = np.empty(len(positions), np.int64)
-        back[np.concatenate(order)] = np.arange(len(positions))
-        return gather(pa.concat_arrays(parts), back)
 
 
 class Heap:
@@ -64,9 +41,9 @@ class Heap:
             self._chunks[-1] = pa.concat_arrays([self._chunks[-1], last])
         return np.arange(first, self._count)
 
-    def snapshot(self) -> HeapSnapshot:
-        """Take a snapshot of the current values."""
-        return HeapSnapshot(tuple(self._chunks))
+    def frozen(self, positions: Positions) -> Callable[[], pa.Array[Any]]:
+        """A function that returns the values which are at ``positions`` now."""
+        return partial(_gather, tuple(self._chunks), positions)
 
     def is_loose(self, used: int) -> bool:
         """Whether the heap is large and more than half garbage, given ``used`` live values."""
@@ -81,7 +58,24 @@ class Heap:
 
     def compact(self, positions: Positions) -> Positions:
         """Keep only the values at ``positions``, and return their new positions."""
-        kept = self.snapshot().gather(positions)
+        kept = _gather(self._chunks, positions)
         self._chunks = [self._chunks[0].slice(0, 1), kept]
         self._count = 1 + len(kept)
         return np.arange(1, self._count)
+
+
+def _gather(chunks: Sequence[pa.Array[Any]], positions: Positions) -> pa.Array[Any]:
+    """Copy the values at ``positions``, in that order, into a new array."""
+    starts = np.cumsum([0, *map(len, chunks)])
+    chunk_of = np.searchsorted(starts, positions, "right") - 1
+    order, parts = [], []
+    for number, chunk in enumerate(chunks):
+        here = np.flatnonzero(chunk_of == number)
+        if len(here) == len(positions):
+            return gather(chunk, positions - starts[number])
+        if len(here):
+            order.append(here)
+            parts.append(gather(chunk, positions[here] - starts[number]))
+    back = np.empty(len(positions), np.int64)
+    back[np.concatenate(order)] = np.arange(len(positions))
+    return gather(pa.concat_arrays(parts), back)
