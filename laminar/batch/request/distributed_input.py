@@ -107,16 +107,13 @@ def _stage_ray(dataset: Any, name: str, write: WriteBlock) -> list[str]:
         return float(ray.available_resources().get("CPU", 0))
 
     free_cpus_before = free_cpus() if ray.is_initialized() else 0
-    files = []
     staging = dataset.map_batches(stage, batch_size=None, batch_format="pyarrow")
     with _preserving_order(staging):
         results = staging.take_all()
     for result in results:
         if result["error"]:
             raise InputError(result["error"])
-        files.append(str(result["file"]))
-    if not files:
-        files = [write(_empty_ray_block(dataset, name))]
+    files = [str(result["file"]) for result in results] or [write(_empty_ray_block(dataset, name))]
 
     # Ray reports released CPUs with a delay, and their number is the default worker count.
     deadline = time.monotonic() + CPU_RELEASE_TIMEOUT_S

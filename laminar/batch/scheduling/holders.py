@@ -110,11 +110,8 @@ class Holders(Generic[H]):
     def _copy_targets(self) -> list[Worker[H]]:
         """The active workers, once for each further copy that they can take; the emptiest last."""
         running_counts = Counter(target for _, target in self._running_copies.values())
-        targets = []
-        for worker in self._workers:
-            if worker.is_active:
-                capacity = COPIES_MAX - running_counts[worker]
-                targets.extend([worker] * capacity)
+        active = (worker for worker in self._workers if worker.is_active)
+        targets = [worker for worker in active for _ in range(COPIES_MAX - running_counts[worker])]
         targets.sort(key=lambda worker: len(worker.outputs), reverse=True)
         return targets
 

@@ -37,11 +37,9 @@ def folder_branches(plan: Plan, stage: SourceStage) -> list[Branch]:
 
 def event_times_of(branches: Collection[Branch]) -> EventTimes | None:
     """How the source finds the earliest event time of its rows in any of ``branches``."""
-    chains, columns = [], []
-    for branch in branches:
-        if branch.event_time:
-            chains.append(branch.up_to_event_time)
-            columns.append(branch.event_time.column)
+    timed = [(branch, branch.event_time) for branch in branches if branch.event_time]
+    chains = [branch.up_to_event_time for branch, _ in timed]
+    columns = [time.column for _, time in timed]
     if not columns:
         return None
     is_computed = any(isinstance(step, Map) for step in chain.from_iterable(chains))
