@@ -137,4 +137,6 @@ class SqlCall(Call[Summary | pa.RecordBatchReader | str]):
         job = replace(job, spec=job.spec.with_inputs(staged_inputs))
         if state.is_persistent or not explains:
             job = state.job_runner.reserve_query_workers(job)
-        return StatementRunner(job, state, staging, self.monitor)
+        return StatementRunner(
+            job, state.catalog, state.job_runner, state.storage, staging, self.monitor
+        )

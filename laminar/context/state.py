@@ -96,4 +96,4 @@ class ContextState:
         )
         job = SqlJob.of(query, spec, writes_files=False, functions=udfs)
         job = job_runner.reserve_query_workers(job)
-        return StatementRunner(job, self, staging, monitor)
+        return StatementRunner(job, self.catalog, job_runner, self.storage, staging, monitor)

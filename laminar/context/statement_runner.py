@@ -22,8 +22,9 @@ from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import Name
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import Summary
-from laminar.context.catalog import CatalogEntry, is_mentioned
-from laminar.context.state import ContextState
+from laminar.context.catalog import Catalog, CatalogEntry, is_mentioned
+from laminar.context.runner import JobRunner
+from laminar.context.storage import Storage
 from laminar.errors import FunctionError, OutputError, QueryError
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import physical_schema
@@ -57,13 +58,19 @@ class StatementRunner:
     """
 
     def __init__(
-        self, job: SqlJob, state: ContextState, staging: Name | None, monitor: Monitor
+        self,
+        job: SqlJob,
+        catalog: Catalog,
+        job_runner: JobRunner,
+        storage: Storage,
+        staging: Name | None,
+        monitor: Monitor,
     ) -> None:
-        self.catalog = state.catalog
+        self.catalog = catalog
         """The catalog after the statements so far. The context adopts it if the call succeeds."""
         self._job = job
-        self._job_runner = state.job_runner
-        self._storage = state.storage
+        self._job_runner = job_runner
+        self._storage = storage
         self._staging = staging
         self._monitor = monitor
         self._inputs = {named_input.name: named_input for named_input in job.spec.named_inputs}
