@@ -101,7 +101,7 @@ class Context(FunctionMethods):
         self._callers: list[Caller] = []
         """The calls that have not returned, oldest first."""
         self._dashboard: DashboardServer | None = None
-        data = _optional_data(inputs)
+        data = {} if inputs is None else checked_data(inputs)
         named_inputs = with_options(state.describe_inputs(data), read_options.given)
         serve_if_agent(worker_options)
         caller = state.job_runner.pools.caller
@@ -306,7 +306,8 @@ class Context(FunctionMethods):
         # Imported late, so that map_partitions alone does not wait for the query planner to load.
         from laminar.context.sql_call import SqlCall
 
-        options.update(query=query, data=_optional_data(inputs), explain=explain)
+        data = {} if inputs is None else checked_data(inputs)
+        options.update(query=query, data=data, explain=explain)
         return self._run_job(SqlCall, str(query), options)
 
     def _run_job(self, kind: type[Call[_T]], title: str, options: Mapping[str, Any]) -> _T:
@@ -383,9 +384,3 @@ class SingleCallContext(Context):
     def __init__(self, host: LocalHost | None, worker_keywords: Mapping[str, Any]) -> None:
         super().__init__(**worker_keywords)
         self._state.job_runner.pools.local_host = host
-
-
-def _optional_data(inputs: Mapping[str, Data] | None) -> dict[str, Data]:
-    if inputs is None:
-        return {}
-    return checked_data(inputs)

@@ -47,9 +47,7 @@ class Heap:
 
     def is_loose(self, used: int) -> bool:
         """Whether the heap is large and more than half garbage, given ``used`` live values."""
-        if self._count <= 2 * used + 1:
-            return False
-        return self.nbytes > SLACK_BYTES
+        return self._count > 2 * used + 1 and self.nbytes > SLACK_BYTES
 
     @property
     def nbytes(self) -> int:

@@ -57,12 +57,9 @@ class ReadOptions:
     @property
     def given(self) -> dict[str, Any]:
         """The options that the caller has set, by their field names in ``InputOptions``."""
-        options = {}
-        for field in fields(self):
-            value = getattr(self, field.name)
-            if field.name != "staging" and value is not field.default:
-                options[field.name.removeprefix("input_")] = value
-        return options
+        given = (field for field in fields(self) if getattr(self, field.name) is not field.default)
+        names = (field.name for field in given if field.name != "staging")
+        return {name.removeprefix("input_"): getattr(self, name) for name in names}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -79,12 +79,9 @@ class Scheduler(Generic[H]):
     def outputs(self, source: Input) -> list[H]:
         """The current outputs of the tasks in ``source``; ``LookupError`` if one is missing."""
         tasks = self._lineage.tasks[source.stage]
-        outputs = []
-        for index in source.tasks:
-            output = tasks[index].output
-            if output is None:
-                raise LookupError(f"stage {source.stage} lacks an output")
-            outputs.append(output)
+        outputs = [output for index in source.tasks if (output := tasks[index].output) is not None]
+        if len(outputs) < len(source.tasks):
+            raise LookupError(f"stage {source.stage} lacks an output")
         return outputs
 
     def version(self, source: Input) -> int:

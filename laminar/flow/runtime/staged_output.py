@@ -87,7 +87,7 @@ class ToStagedSink:
             self._epoch._participant.request_checkpoint(after=self._checkpoint)
         while self._has_long_backlog:
             applied = await anyio.to_thread.run_sync(self._backlog.applied)
-            self._forget_up_to(applied.id)
+            self._waiting = {id_: size for id_, size in self._waiting.items() if id_ > applied.id}
             if self._has_long_backlog:
                 await anyio.sleep(POLL_INTERVAL_S)
 
@@ -127,9 +127,6 @@ class ToStagedSink:
         size_bytes = self._rows.size_bytes + sum(waiting.values())
         is_large = size_bytes > WAITING_SHARES_MAX * self._share_bytes
         return len(waiting) > (0 if is_large else WAITING_CHECKPOINTS_MAX)
-
-    def _forget_up_to(self, applied: int) -> None:
-        self._waiting = {id_: size for id_, size in self._waiting.items() if id_ > applied}
 
     def _complete(self, prepared: Sequence[Json]) -> None:
         for id_ in (Staged.of(transaction).id for transaction in prepared):

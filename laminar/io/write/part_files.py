@@ -268,7 +268,8 @@ class BucketFile:
         left = memoryview(data)
         while left:
             if self._part is None:
-                self._part = self._begin_part()
+                self._free_bytes = next(self._sizes)
+                self._part = TemporaryFile()  # noqa: SIM115 - closed once it is uploaded
             some, left = left[: self._free_bytes], left[self._free_bytes :]
             try:
                 self._part.write(some)
@@ -299,10 +300,6 @@ class BucketFile:
         if self._upload is None:
             raise StoreError(f"{self}: nothing was written")
         return receipt_of(self._upload.result(), [part.result() for part in self._parts])
-
-    def _begin_part(self) -> IO[bytes]:
-        self._free_bytes = next(self._sizes)
-        return TemporaryFile()
 
     def _send(self) -> None:
         part, self._part = self._part, None

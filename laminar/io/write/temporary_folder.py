@@ -72,17 +72,12 @@ def _delete(root: Path) -> None:
 def delete_abandoned(place: str | None = None) -> None:
     """Delete the temporary folders of this user's killed processes on this machine."""
     for lock in Path(place or temporary_place()).glob(f"{PREFIX}*/{glob.escape(LOCK)}"):
-        _delete_if_abandoned(lock)
-
-
-def _delete_if_abandoned(lock: Path) -> None:
-    try:
-        if lock.parent.lstat().st_uid != os.getuid():
-            return
-        with lock.open("r+b") as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            shutil.rmtree(lock.parent)
-    except (BlockingIOError, FileNotFoundError):
-        return  # in use, or another process is deleting it
-    except OSError as error:
-        _log.warning("cannot delete %s, which a killed process left: %s", lock.parent, error)
+        try:
+            if lock.parent.lstat().st_uid == os.getuid():
+                with lock.open("r+b") as file:
+                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    shutil.rmtree(lock.parent)
+        except (BlockingIOError, FileNotFoundError):
+            continue  # in use, or another process is deleting it
+        except OSError as error:
+            _log.warning("cannot delete %s, which a killed process left: %s", lock.parent, error)

@@ -116,8 +116,22 @@ class Encoding:
 
     @cached_property
     def parquet_setup(self) -> WriterSetup:
-        """The options of the Parquet writer."""
-        return _parquet_setup(self)
+        """The options of the Parquet writer, which leave names, types and ids as they are."""
+        columns = column_paths(self.physical)
+        categories = [path for path, leaf in columns if pa.types.is_dictionary(leaf.type)]
+        return WriterSetup(
+            self.logical,
+            self.physical,
+            for_table=self.for_table,
+            compression=self.codec,
+            use_dictionary=[*(self.dictionaries or ()), *categories],
+            column_encoding=dict.fromkeys(_with_differences(self), "DELTA_BINARY_PACKED"),
+            write_statistics=_with_statistics(self),
+            store_decimal_as_integer=True,
+            use_compliant_nested_type=False,
+            sorting_columns=_sorting_columns(self),
+            write_page_index=bool(self.order),  # for readers to skip pages, too
+        )
 
 
 class PartitionFile(Protocol):
@@ -253,25 +267,6 @@ class ParquetFile:
         self._buffered = pa.BufferedOutputStream(self._sink, max(1, buffer_bytes))
         self._writer = ParquetWriter(self._buffered, self._encoding.parquet_setup)
         return self._writer
-
-
-def _parquet_setup(encoding: Encoding) -> WriterSetup:
-    """The writer must leave the schema as it is: names of list elements, types, ids."""
-    columns = column_paths(encoding.physical)
-    categories = [path for path, leaf in columns if pa.types.is_dictionary(leaf.type)]
-    return WriterSetup(
-        encoding.logical,
-        encoding.physical,
-        for_table=encoding.for_table,
-        compression=encoding.codec,
-        use_dictionary=[*(encoding.dictionaries or ()), *categories],
-        column_encoding=dict.fromkeys(_with_differences(encoding), "DELTA_BINARY_PACKED"),
-        write_statistics=_with_statistics(encoding),
-        store_decimal_as_integer=True,
-        use_compliant_nested_type=False,
-        sorting_columns=_sorting_columns(encoding),
-        write_page_index=bool(encoding.order),  # for readers to skip pages, too
-    )
 
 
 def _sorting_columns(encoding: Encoding) -> list[pq.SortingColumn] | None:

@@ -125,10 +125,8 @@ class OutputStore:
     def select(self, part: PartRequest, known_headers: Container[int] = ()) -> Selection:
         """Answer ``part`` with its block slices, or report its output as lost. Never blocks."""
         output = self._outputs.get(part.output)
-        if output is not None:
-            selection = output.select(part, known_headers)
-            if selection is not None:
-                return selection
+        if output is not None and (selection := output.select(part, known_headers)) is not None:
+            return selection
         return Selection.of_lost_output(self.why_missing(part.output))
 
     def runs_of(self, output_id: bytes) -> list[Run] | None:
