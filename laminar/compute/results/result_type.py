@@ -53,9 +53,8 @@ class ResultType:
     @classmethod
     def of(cls, batch: pa.RecordBatch) -> ResultType:
         """Inspect the rows of a result."""
-        valueless: set[FieldPath] = set()
-        for name, column in zip(batch.schema.names, batch.columns, strict=True):
-            valueless.update(_valueless_paths((name,), column))
+        columns = zip(batch.schema.names, batch.columns, strict=True)
+        valueless = (path for name, column in columns for path in _valueless_paths((name,), column))
         return cls(batch.schema, frozenset(valueless))
 
     @classmethod

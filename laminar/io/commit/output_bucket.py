@@ -299,9 +299,8 @@ class BucketOutput:
 
     def _is_unpublished(self, names: Collection[str]) -> bool:
         """Whether all these objects are from unfinished commits that have replaced no output."""
-        markers = {}
-        for marker in filter(is_marker, names):
-            markers[PurePosixPath(marker).stem.removeprefix(UNFINISHED)] = marker
+        found = filter(is_marker, names)
+        markers = {PurePosixPath(name).stem.removeprefix(UNFINISHED): name for name in found}
         run_ids = list(filter(None, markers))
         if not all(any(run_id in name for run_id in run_ids) for name in names):
             return False

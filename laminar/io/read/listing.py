@@ -233,9 +233,8 @@ def _tagged_listing(uri: str) -> FixedListing | None:
     except OSError:
         return None
     # obstore shows the placeholder of a folder like an empty file.
-    folders: set[str] = set()
-    for parent in set(map(posixpath.dirname, versions)):
-        folders.update(map(str, PurePosixPath(parent, "_").parents))
+    parents = set(map(posixpath.dirname, versions))
+    folders = {str(folder) for parent in parents for folder in PurePosixPath(parent, "_").parents}
     sizes, tags = {}, {}
     for path, (size, tag) in versions.items():
         if not size and path in folders:
