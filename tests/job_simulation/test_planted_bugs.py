@@ -14,7 +14,7 @@ from tests.simulation.test_planted_bugs import plant
 BUGS = {
     "the state is captured before all inputs have delivered the barrier": (
         (BarrierAligner._complete, "< len(self._live)", "< len(self._live) - 1"),
-        2,
+        0,
     ),
     "output is published before the decision": (
         (
@@ -50,7 +50,7 @@ BUGS = {
             "transaction.checkpoint < checkpoint",
             "NONE < transaction.checkpoint < checkpoint",
         ),
-        38,
+        33,
     ),
 }
 """Each with a seed that finds it."""

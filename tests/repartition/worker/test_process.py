@@ -24,7 +24,7 @@ import laminar.repartition.worker.process as worker
 def make_plan(spec, **options):
     raise {error}
 worker.make_plan = make_plan
-sys.argv = ["worker", "0", "1", str(64 << 20), "00ff"]
+sys.argv = ["worker", "0", "1", str(64 << 20)]
 worker.main()
 """
 
