@@ -18,15 +18,7 @@ from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample, Trial, log
 from benchmarks.jars import jars
 from benchmarks.minio import minio
-from benchmarks.parquet import (
-    KEY,
-    PARTITIONS,
-    SCALE,
-    WITHOUT_START,
-    WORKERS,
-    run_peer,
-    scaled,
-)
+from benchmarks.parquet import KEY, PARTITIONS, SCALE, WITHOUT_START, WORKERS, run_peer, scaled
 from benchmarks.process import ChildError, PeerMissing, laminar_command, run_command
 from benchmarks.settings import Settings
 

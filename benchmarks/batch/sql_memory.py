@@ -11,14 +11,7 @@ from pathlib import Path
 
 import pyarrow.parquet as pq
 
-from benchmarks.batch.large_queries import (
-    QUERIES,
-    ROW_BYTES,
-    Query,
-    keys_for,
-    tables,
-    write_tables,
-)
+from benchmarks.batch.large_queries import QUERIES, ROW_BYTES, Query, keys_for, tables, write_tables
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError
 from benchmarks.process import laminar_command, run_command

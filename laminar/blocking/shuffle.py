@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import (
-    Iterator,
-)
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from typing import Any, Self
 

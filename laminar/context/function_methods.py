@@ -10,11 +10,7 @@ import pyarrow as pa
 
 from laminar.batch.request.inputs import Data
 from laminar.batch.request.keywords import accepts_options
-from laminar.batch.request.options import (
-    Columns,
-    Name,
-    PerInput,
-)
+from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.summary import Summary
 from laminar.compute.function import BatchFunction, name_of
 from laminar.context import keywords

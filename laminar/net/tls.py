@@ -21,12 +21,7 @@ from typing import TYPE_CHECKING, Final, cast
 import anyio
 
 from laminar.config import TlsConfig
-from laminar.errors import (
-    StreamBrokenError,
-    StreamClosedError,
-    StreamError,
-    StreamUntrustedError,
-)
+from laminar.errors import StreamBrokenError, StreamClosedError, StreamError, StreamUntrustedError
 from laminar.net.certificates import LARGE_RECORDS, Certificates, reason_of
 from laminar.net.stream import (
     ByteStream,

@@ -10,9 +10,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.arrow.codec import ArrowData
-from laminar.errors import (
-    ClosedError,
-)
+from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner

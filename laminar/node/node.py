@@ -16,12 +16,7 @@ from laminar.bus.bus import Bus
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config.arguments import checks_arguments
-from laminar.errors import (
-    ClosedError,
-    ConfigError,
-    LaminarError,
-    StreamBrokenError,
-)
+from laminar.errors import ClosedError, ConfigError, LaminarError, StreamBrokenError
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.datagram import DatagramNetwork
 from laminar.net.descriptors import DescriptorForecast

@@ -123,7 +123,9 @@ def strip_explain(text: str, *, has_out: bool) -> tuple[str, Literal["explain", 
     if heading is None:
         return text, None
     if has_out:
-        raise ConfigError("EXPLAIN discards the result: omit --out and --table, or use --report instead")
+        raise ConfigError(
+            "EXPLAIN discards the result: omit --out and --table, or use --report instead"
+        )
     start = len(heading[0]) - len(heading[0].lstrip())
     stripped = text[:start] + syntax.blank(heading[0][start:]) + text[heading.end() :]
     return stripped, "analyze" if heading["analyze"] else "explain"

@@ -16,14 +16,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.partition.equality import equal_values
-from laminar.partition.gather import (
-    bitmap_of,
-    buffer_of,
-    compact,
-    gather,
-    null_row,
-    valid_rows,
-)
+from laminar.partition.gather import bitmap_of, buffer_of, compact, gather, null_row, valid_rows
 from laminar.partition.hashing import raw_values
 from laminar.state.heap import SLACK_BYTES, Heap
 from laminar.state.index import Slots

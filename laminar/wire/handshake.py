@@ -15,14 +15,7 @@ from laminar.errors import ProtocolError
 from laminar.model import NodeId, node_uri
 from laminar.wire import control
 from laminar.wire.authentication import Challenger, Prover
-from laminar.wire.frames import (
-    KIND_NAMES,
-    Frame,
-    Kind,
-    encode_frame,
-    encode_preface,
-    negotiate,
-)
+from laminar.wire.frames import KIND_NAMES, Frame, Kind, encode_frame, encode_preface, negotiate
 from laminar.wire.messages import Challenge, Hello, Purpose
 
 

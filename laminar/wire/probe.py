@@ -18,11 +18,7 @@ from laminar.net.stream import ByteStream, Network
 from laminar.net.tls import certified
 from laminar.wire import control
 from laminar.wire.close_frame import close_frame
-from laminar.wire.frames import (
-    CONTROL_BODY_BYTES_MAX,
-    Kind,
-    encode_frame,
-)
+from laminar.wire.frames import CONTROL_BODY_BYTES_MAX, Kind, encode_frame
 from laminar.wire.handshake_driver import introduce, receive_frames
 from laminar.wire.messages import Hello, Purpose
 

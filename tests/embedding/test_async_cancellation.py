@@ -16,14 +16,7 @@ import pyarrow as pa
 import pytest
 import uvloop
 
-from laminar import (
-    Data,
-    HashPartitioner,
-    LaminarError,
-    Node,
-    ShuffleReceiver,
-    ShuffleSender,
-)
+from laminar import Data, HashPartitioner, LaminarError, Node, ShuffleReceiver, ShuffleSender
 from laminar.shuffle.retained.merge import Merge
 from tests.embedding.resources import descriptors
 from tests.node.clusters import cluster, config_of

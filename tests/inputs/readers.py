@@ -8,12 +8,7 @@ import pytest
 
 import laminar
 from laminar import flow
-from laminar.flow.connectors.source_context import (
-    READING,
-    Outputs,
-    SourceContext,
-    as_first_run,
-)
+from laminar.flow.connectors.source_context import READING, Outputs, SourceContext, as_first_run
 from laminar.storage.opening import open_store
 from tests.io.read.generated import query, read_as_job
 

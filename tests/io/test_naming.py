@@ -1,13 +1,6 @@
 import pytest
 
-from laminar.io.naming import (
-    hidden_name,
-    hidden_pid,
-    is_part,
-    numbered,
-    part_name,
-    partition_of,
-)
+from laminar.io.naming import hidden_name, hidden_pid, is_part, numbered, part_name, partition_of
 
 
 def test_the_five_digits_are_the_partition():

@@ -15,12 +15,7 @@ from anyio.lowlevel import checkpoint
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr
 from laminar.net.stream import receive_exactly
-from laminar.net.tcp import (
-    CALLS_BEFORE_YIELD,
-    IOV_MAX,
-    TcpNetwork,
-    TcpStream,
-)
+from laminar.net.tcp import CALLS_BEFORE_YIELD, IOV_MAX, TcpNetwork, TcpStream
 from tests.wiring import MIB, eventually, free_addr, limited
 
 pytestmark = pytest.mark.every_loop

@@ -16,12 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.errors import (
-    StreamBrokenError,
-    StreamClosedError,
-    StreamError,
-    StreamUntrustedError,
-)
+from laminar.errors import StreamBrokenError, StreamClosedError, StreamError, StreamUntrustedError
 from laminar.model import node_uri
 from laminar.net import records
 from laminar.net.records import KEY_BYTES, RecordEncryptor

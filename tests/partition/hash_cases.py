@@ -6,9 +6,7 @@ import numpy as np
 import pyarrow as pa
 from hypothesis import strategies as st
 
-from laminar.partition.hashing import (
-    hash_array,
-)
+from laminar.partition.hashing import hash_array
 from tests.partition.hash_reference import (
     nullable,
     reference_boolean,

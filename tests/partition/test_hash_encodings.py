@@ -9,9 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.partition.hashing import (
-    hash_columns,
-)
+from laminar.partition.hashing import hash_columns
 from tests.partition.hash_cases import CASES, UNITS, hashes_of
 from tests.partition.hash_reference import TAG, reference_decimal
 

@@ -7,13 +7,7 @@ import pytest
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import WorkerProgress, packed, unpacked
-from laminar.errors import (
-    InputError,
-    OutputError,
-    PeerLostError,
-    UnsupportedKeyError,
-    WorkerError,
-)
+from laminar.errors import InputError, OutputError, PeerLostError, UnsupportedKeyError, WorkerError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.plan import Layout, Plan, Split

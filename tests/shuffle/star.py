@@ -7,11 +7,7 @@ from inspect import Signature, signature
 
 import anyio
 
-from laminar import (
-    ShuffleConfig,
-    ShuffleReceiver,
-    ShuffleSender,
-)
+from laminar import ShuffleConfig, ShuffleReceiver, ShuffleSender
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate

@@ -12,13 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar import (
-    BroadcastPartitioner,
-    CustomPartitioner,
-    Data,
-    Exchange,
-    ShuffleConfig,
-)
+from laminar import BroadcastPartitioner, CustomPartitioner, Data, Exchange, ShuffleConfig
 from laminar.node.settings import read_config
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from tests.arrow_memory import retained_bytes

@@ -10,11 +10,7 @@ from laminar.errors import ConfigError, ProtocolError
 from laminar.model import NODE_ID_LENGTH_MAX, BarrierFlags, CheckpointBarrier
 from laminar.security.keyring import KEY_ID_BYTES
 from laminar.wire import control
-from laminar.wire.control import (
-    CHANNEL_NAME_BYTES_MAX,
-    CLOSE_REASON_LENGTH_MAX,
-    U64_MAX,
-)
+from laminar.wire.control import CHANNEL_NAME_BYTES_MAX, CLOSE_REASON_LENGTH_MAX, U64_MAX
 from laminar.wire.frames import (
     CONTROL_BODY_BYTES_MAX,
     GREETING_BODY_BYTES_MAX,

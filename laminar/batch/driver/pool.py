@@ -26,13 +26,7 @@ from laminar.errors import ClosedError
 from laminar.hosting.agents.capacity import Patience
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.host import Host
-from laminar.hosting.supervisor import (
-    LATE_WORKERS_WAIT_S,
-    Exited,
-    Message,
-    Unresponsive,
-    supervise,
-)
+from laminar.hosting.supervisor import LATE_WORKERS_WAIT_S, Exited, Message, Unresponsive, supervise
 from laminar.io.write.temporary_folder import delete_abandoned
 from laminar.support.error_groups import most_relevant
 

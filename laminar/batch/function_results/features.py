@@ -14,15 +14,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.nested import (
-    Field,
-    children,
-    is_bytes,
-    is_list,
-    is_text,
-    map_children,
-    storage,
-)
+from laminar.io.nested import Field, children, is_bytes, is_list, is_text, map_children, storage
 
 
 class Described(NamedTuple):

@@ -13,10 +13,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.batch.planner.input_schema import (
-    ExistingOutput,
-    ResolvedInput,
-)
+from laminar.batch.planner.input_schema import ExistingOutput, ResolvedInput
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError

@@ -5,11 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.cli.options.common import (
-    Adder,
-    add_command,
-    add_settings,
-)
+from laminar.cli.options.common import Adder, add_command, add_settings
 
 EXAMPLES: Final = """\
 examples:

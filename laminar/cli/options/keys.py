@@ -4,12 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from laminar.cli.options.common import (
-    Adder,
-    add_command,
-    add_query_options,
-    add_token,
-)
+from laminar.cli.options.common import Adder, add_command, add_query_options, add_token
 from laminar.support.home_paths import expand_home
 
 EXAMPLES: Final = """\

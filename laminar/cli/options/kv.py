@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from laminar.cli.options.common import (
-    Adder,
-    add_command,
-    add_query_options,
-)
+from laminar.cli.options.common import Adder, add_command, add_query_options
 
 EXAMPLES: Final = """\
 examples:

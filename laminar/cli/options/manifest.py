@@ -6,11 +6,7 @@ import argparse
 from typing import Final
 
 import laminar
-from laminar.cli.options.common import (
-    Adder,
-    add_command,
-    size,
-)
+from laminar.cli.options.common import Adder, add_command, size
 from laminar.hosting.clusters.manifest import SCRATCH_BYTES, USER
 
 EXAMPLES: Final = """\

@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from laminar.cli.options.common import (
-    Adder,
-    add_command,
-    add_settings,
-)
+from laminar.cli.options.common import Adder, add_command, add_settings
 from laminar.config import ADMIN_ADDR
 
 EXAMPLES: Final = """\

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from laminar.cli.options.common import (
-    Adder,
-    add_command,
-)
+from laminar.cli.options.common import Adder, add_command
 from laminar.cli.options.workers import add_hosting_flags
 
 EXAMPLES: Final = """\

@@ -9,13 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from laminar.compute.map_sql.syntax import (
-    expressions,
-    nodes,
-    ordinal,
-    reads_by_name,
-    table_name,
-)
+from laminar.compute.map_sql.syntax import expressions, nodes, ordinal, reads_by_name, table_name
 from laminar.io.read.where.sql import Node
 
 

@@ -13,12 +13,7 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import ConfigResource, NewTopic  # type: ignore[attr-defined]
 
 from laminar.errors import OutputError
-from laminar.flow.kafka.clients import (
-    REQUEST_TIMEOUT_S,
-    Cluster,
-    Outage,
-    is_transient,
-)
+from laminar.flow.kafka.clients import REQUEST_TIMEOUT_S, Cluster, Outage, is_transient
 from laminar.flow.kafka.pending import FORMAT
 from laminar.support.format_versions import check_version
 

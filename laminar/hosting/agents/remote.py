@@ -33,14 +33,7 @@ from laminar.hosting.agents.conversation import (
     bus_config,
     with_roles,
 )
-from laminar.hosting.agents.messages import (
-    Event,
-    Exit,
-    Greeting,
-    LinkCheck,
-    Start,
-    decode_event,
-)
+from laminar.hosting.agents.messages import Event, Exit, Greeting, LinkCheck, Start, decode_event
 from laminar.hosting.agents.outages import is_frozen, outage_max_s
 from laminar.hosting.agents.remote_process import RemoteProcess
 from laminar.hosting.cores import WorkerSize

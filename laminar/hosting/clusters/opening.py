@@ -7,10 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from laminar.errors import ConfigError
 from laminar.hosting.agents.capacity import IMPATIENT, Patience
-from laminar.hosting.clusters.resources import (
-    NO_RESOURCES,
-    Resources,
-)
+from laminar.hosting.clusters.resources import NO_RESOURCES, Resources
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.support.extras import missing_extra
 

@@ -35,15 +35,7 @@ from laminar.io.commit.hidden_folders import (
     reveal_files,
 )
 from laminar.io.commit.replacement import Removal
-from laminar.io.naming import (
-    IN_A_TABLE,
-    LOCK,
-    MANIFEST,
-    PENDING,
-    STAGED,
-    is_values,
-    marker_names,
-)
+from laminar.io.naming import IN_A_TABLE, LOCK, MANIFEST, PENDING, STAGED, is_values, marker_names
 from laminar.io.target import File
 from laminar.support.durable import replace_file, sync_folder
 

@@ -23,14 +23,7 @@ import pyarrow as pa
 
 from laminar.query.plan import columns, properties, windows
 from laminar.query.plan.expressions import as_column, columns_in
-from laminar.query.plan.fields import (
-    AggregateExec,
-    ArrowType,
-    Field,
-    Kind,
-    Schema,
-    WindowExpr,
-)
+from laminar.query.plan.fields import AggregateExec, ArrowType, Field, Kind, Schema, WindowExpr
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan, Read
 from laminar.query.plan.protobuf import Message
 

@@ -28,9 +28,7 @@ from laminar.hosting.local import LocalHost
 from laminar.io.commit.output import Output, open_output
 from laminar.io.commit.tables import open_table
 from laminar.repartition.coordinator.run import Run
-from laminar.repartition.coordinator.worker_slots import (
-    start_workers,
-)
+from laminar.repartition.coordinator.worker_slots import start_workers
 from laminar.repartition.manifest import Manifest
 from laminar.support.error_groups import raise_most_relevant
 

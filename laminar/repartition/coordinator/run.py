@@ -26,11 +26,7 @@ from laminar.repartition.coordinator.loss_summary import Losses
 from laminar.repartition.coordinator.preparation import Preparation
 from laminar.repartition.coordinator.stages import ShuffleStages
 from laminar.repartition.coordinator.stragglers import Stragglers
-from laminar.repartition.coordinator.worker_slots import (
-    Member,
-    ShufflePool,
-    SlotEvent,
-)
+from laminar.repartition.coordinator.worker_slots import Member, ShufflePool, SlotEvent
 from laminar.repartition.manifest import Manifest
 from laminar.repartition.placement import owned
 from laminar.repartition.protocol import (
@@ -50,15 +46,7 @@ from laminar.repartition.protocol import (
     Work,
     error_of,
 )
-from laminar.repartition.scheduler import (
-    Counts,
-    Finish,
-    GiveUp,
-    Order,
-    Read,
-    Replace,
-    Scheduler,
-)
+from laminar.repartition.scheduler import Counts, Finish, GiveUp, Order, Read, Replace, Scheduler
 from laminar.repartition.scheduler import Received as Saved
 from laminar.repartition.seeded.numbering import in_path_order
 

@@ -22,11 +22,7 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.worker.environment import (
-    FRAME_BYTES_MAX,
-    HEAP_BLOCK_BYTES,
-    check_shared,
-)
+from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES, check_shared
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, InputError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.host import raise_file_limit

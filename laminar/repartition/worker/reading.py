@@ -16,12 +16,7 @@ from laminar.io.read.plan import Split, runs_of
 from laminar.repartition.protocol import Done, Work
 from laminar.repartition.seeded.partitioner import RandomPartitioner
 from laminar.repartition.worker.collector import Collector
-from laminar.repartition.worker.deliveries import (
-    Delivery,
-    ReadEnd,
-    encode_rows,
-    local_rows,
-)
+from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_rows, local_rows
 from laminar.repartition.worker.router import Router, Routes
 from laminar.support.task_clock import TaskClock
 

@@ -7,13 +7,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 
 import pyarrow as pa
 
-from laminar.arrow.compression.codec import (
-    Compressed,
-    Level,
-    compress,
-    decompress,
-    original_size,
-)
+from laminar.arrow.compression.codec import Compressed, Level, compress, decompress, original_size
 from laminar.arrow.compression.layout import buffer_widths
 from laminar.errors import ProtocolError
 

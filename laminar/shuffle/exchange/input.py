@@ -11,12 +11,7 @@ import anyio
 
 from laminar.arrow.known_schema import SchemaWatch
 from laminar.config import ShuffleConfig
-from laminar.errors import (
-    ConfigError,
-    PeerLostError,
-    ProtocolError,
-    RemoteError,
-)
+from laminar.errors import ConfigError, PeerLostError, ProtocolError, RemoteError
 from laminar.model import CheckpointId, NodeId
 from laminar.partition.fingerprint import Fingerprint
 from laminar.shuffle.aligner import Aligned, BarrierAligner
@@ -27,12 +22,7 @@ from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Gone, Item, label, origin_of
 from laminar.shuffle.network_memory import UNLIMITED
-from laminar.wire.messages import (
-    Close,
-    Data,
-    End,
-    SchemaChanged,
-)
+from laminar.wire.messages import Close, Data, End, SchemaChanged
 
 
 class ExchangeInput:

@@ -32,12 +32,7 @@ from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStrea
 from laminar.shuffle.outbound.unsent_parts import Parts, UnsentParts
 from laminar.shuffle.sender import ShuffleSender
 from laminar.support.time_slice import TimeSlice
-from laminar.wire.messages import (
-    ChannelMessage,
-    Data,
-    End,
-    Idle,
-)
+from laminar.wire.messages import ChannelMessage, Data, End, Idle
 
 
 class ExchangeOutput:

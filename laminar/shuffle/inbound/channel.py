@@ -14,12 +14,7 @@ from laminar.shuffle.compression.bodies import CompressedBody
 from laminar.shuffle.statistics import ChannelStatistics
 from laminar.shuffle.window import ReceiveWindow
 from laminar.wire import control
-from laminar.wire.frames import (
-    Body,
-    Flag,
-    Frame,
-    Kind,
-)
+from laminar.wire.frames import Body, Flag, Frame, Kind
 from laminar.wire.messages import (
     Barrier,
     ChannelMessage,

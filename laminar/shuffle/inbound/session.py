@@ -53,11 +53,7 @@ from laminar.wire.frames import (
     Kind,
     encode_frame,
 )
-from laminar.wire.messages import (
-    Close,
-    Hello,
-    Welcome,
-)
+from laminar.wire.messages import Close, Hello, Welcome
 
 CONTROL_MESSAGE_BYTES_MAX = 256
 """Largest body of a barrier, watermark or end, of which many may be held."""

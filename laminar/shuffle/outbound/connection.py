@@ -40,12 +40,7 @@ from laminar.shuffle.outbound.writer import Writer
 from laminar.shuffle.peer_events import PeerState
 from laminar.wire.close_frame import RECEIVER_DONE
 from laminar.wire.control import decode_reset
-from laminar.wire.frames import (
-    VERSION_REVERSE_RESET,
-    Frame,
-    FrameDecoder,
-    Kind,
-)
+from laminar.wire.frames import VERSION_REVERSE_RESET, Frame, FrameDecoder, Kind
 from laminar.wire.messages import Data
 from laminar.wire.watchdog import Watchdog
 

@@ -22,10 +22,7 @@ from laminar.arrow.buffer.partition_buffer import (
     SpillFolders,
     check_no_spill_dir,
 )
-from laminar.arrow.codec import (
-    empty_batch,
-    size_of,
-)
+from laminar.arrow.codec import empty_batch, size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.config.sizes import parse_size

@@ -14,11 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import Run
-from laminar.arrow.buffer.merging import (
-    UnreadableRunError,
-    chain_starts,
-    merge_steps,
-)
+from laminar.arrow.buffer.merging import UnreadableRunError, chain_starts, merge_steps
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import ConfigError, SpillError
 from laminar.model import NodeId

@@ -34,9 +34,7 @@ from laminar.storage.cloud.environment import client_context, is_installed
 from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.gcs_object import GcsObject
 from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint
-from laminar.storage.cloud.tokens import (
-    TokenError,
-)
+from laminar.storage.cloud.tokens import TokenError
 
 _ODD_KEY: Final = re.compile(r"(^|/)\.{0,2}(/|$)|[\x00-\x1f\x7f]")
 """``obstore`` refuses or changes such a key."""

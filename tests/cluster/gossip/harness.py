@@ -5,12 +5,7 @@ from random import Random
 from laminar.cluster.gossip.codec import MessageWriter, decode
 from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.member import MemberState
-from laminar.cluster.gossip.messages import (
-    Delta,
-    Digest,
-    Item,
-    Kind,
-)
+from laminar.cluster.gossip.messages import Delta, Digest, Item, Kind
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.model import NodeId
 from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer

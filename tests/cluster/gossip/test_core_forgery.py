@@ -2,21 +2,9 @@
 
 import pytest
 
-from laminar.cluster.gossip.messages import (
-    NUMBER_MAX,
-    Digest,
-    Forgotten,
-    Item,
-    Kind,
-)
+from laminar.cluster.gossip.messages import NUMBER_MAX, Digest, Forgotten, Item, Kind
 from laminar.model import NodeId
-from tests.cluster.gossip.harness import (
-    NOW,
-    WALL_NS,
-    Node,
-    Peer,
-    delta_of,
-)
+from tests.cluster.gossip.harness import NOW, WALL_NS, Node, Peer, delta_of
 
 
 def test_peers_cannot_change_a_nodes_own_keys():

@@ -4,22 +4,10 @@ from random import Random
 
 import pytest
 
-from laminar.cluster.gossip.messages import (
-    Digest,
-    Heartbeats,
-    Item,
-    Kind,
-)
+from laminar.cluster.gossip.messages import Digest, Heartbeats, Item, Kind
 from laminar.config import GossipConfig
 from laminar.model import NodeId
-from tests.cluster.gossip.harness import (
-    NOW,
-    WALL_NS,
-    Node,
-    Peer,
-    delta_of,
-    join,
-)
+from tests.cluster.gossip.harness import NOW, WALL_NS, Node, Peer, delta_of, join
 
 
 def test_unverified_address_gets_a_limited_reply():

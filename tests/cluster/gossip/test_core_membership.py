@@ -6,23 +6,11 @@ import pytest
 
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.gossip.message_builder import FORGOTTEN_MAX
-from laminar.cluster.gossip.messages import (
-    Digest,
-    Forgotten,
-    Heartbeats,
-    Item,
-    Kind,
-)
+from laminar.cluster.gossip.messages import Digest, Forgotten, Heartbeats, Item, Kind
 from laminar.cluster.kv import KvEvent
 from laminar.config import GossipConfig
 from laminar.model import NodeId
-from tests.cluster.gossip.harness import (
-    NOW,
-    WALL_NS,
-    Node,
-    Peer,
-    delta_of,
-)
+from tests.cluster.gossip.harness import NOW, WALL_NS, Node, Peer, delta_of
 
 
 def test_new_incarnation_replaces_the_old_one_at_once():

@@ -4,11 +4,7 @@ import pytest
 
 from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.message_builder import FIRST_ITEMS
-from laminar.cluster.gossip.messages import (
-    Digest,
-    Item,
-    Kind,
-)
+from laminar.cluster.gossip.messages import Digest, Item, Kind
 from laminar.cluster.kv import KEY_LENGTH_MAX
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.errors import ConfigError

@@ -7,14 +7,7 @@ from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.gossip.messages import Hint, Kind
 from laminar.cluster.gossip.pending_pings import REPEATS, TIMEOUTS_MIN
 from laminar.config import GossipConfig
-from tests.cluster.gossip.harness import (
-    CONFIG,
-    WALL_NS,
-    KnownPeer,
-    Node,
-    run,
-    settle,
-)
+from tests.cluster.gossip.harness import CONFIG, WALL_NS, KnownPeer, Node, run, settle
 
 
 def test_unresponsive_peer_is_pinged_again_then_suspect_then_dead():

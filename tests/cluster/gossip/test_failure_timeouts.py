@@ -5,14 +5,7 @@ import pytest
 from laminar.cluster.gossip.local_health import LocalHealth
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.gossip.messages import Kind
-from tests.cluster.gossip.harness import (
-    CONFIG,
-    KnownPeer,
-    Node,
-    Peer,
-    run,
-    settle,
-)
+from tests.cluster.gossip.harness import CONFIG, KnownPeer, Node, Peer, run, settle
 
 
 def seconds_until(node, name, state, each=lambda: None, limit_s=200):

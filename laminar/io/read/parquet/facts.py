@@ -13,13 +13,7 @@ from laminar.io.nested import storage
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.file_facts import FileFacts, Piece, Unit, fixed_bytes, row_bytes_of
 from laminar.io.read.parquet.decoding import short_decimals
-from laminar.io.read.parquet.footer import (
-    chunks_of,
-    groups_of,
-    parsed,
-    read_metadata,
-    selectable,
-)
+from laminar.io.read.parquet.footer import chunks_of, groups_of, parsed, read_metadata, selectable
 from laminar.io.read.parquet.page_headers import HEADER_START_BYTES, peek_page
 from laminar.io.read.parquet.pages import pages_of
 from laminar.io.read.parquet.parquet_input import ParquetInput

@@ -13,13 +13,7 @@ from typing import Final
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.relations import (
-    Aggregate,
-    Filter,
-    Join,
-    Project,
-    Relation,
-)
+from laminar.query.corrections.algebra.relations import Aggregate, Filter, Join, Project, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.conditions import (
     conditions_by_reader,

@@ -16,12 +16,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import (
-    Aggregate,
-    CallOperator,
-    Relation,
-    Sort,
-)
+from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation, Sort
 from laminar.query.corrections.faults import UncheckedError
 from laminar.query.corrections.rules.equality.canonical import (
     canonical,

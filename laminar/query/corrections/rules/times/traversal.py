@@ -18,12 +18,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Change
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
-from laminar.query.corrections.algebra.relations import (
-    CallOperator,
-    Project,
-    Relation,
-    Union,
-)
+from laminar.query.corrections.algebra.relations import CallOperator, Project, Relation, Union
 from laminar.query.corrections.faults import Fault
 
 NodeRule: TypeAlias = Callable[[Expr, Catalog], Expr]

@@ -15,11 +15,7 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Calls
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
-from laminar.query.corrections.algebra.relations import (
-    Project,
-    Relation,
-    Window,
-)
+from laminar.query.corrections.algebra.relations import Project, Relation, Window
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.conditions import common_keys, conditions_above, is_movable
 from laminar.query.corrections.rules.isolation import find_recursions
