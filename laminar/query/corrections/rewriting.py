@@ -186,7 +186,7 @@ _VALUE_RULES: Final = (
 _RULES: Final = (
     # This rule must enclose each copy of a call that the checks for late years have made.
     partial(traversal.apply, zones.restore_session_zone),
-    _for_each_node(casts.parse_without_seconds),
+    _for_each_node(casts.parse_without_seconds, casts.copy_before_fixed_size),
     list_nulls.correct_failed_searches,
     # The next three rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,

@@ -82,6 +82,25 @@ def parse_without_seconds(node: Expr, catalog: Catalog) -> Expr:
     return ex.call("coalesce", first_attempt, node.with_args([completed, *others]))
 
 
+def copy_before_fixed_size(node: Expr, catalog: Catalog) -> Expr:
+    """Copy lists before a cast to a fixed size, which gives a slice of a batch the first rows.
+
+    ::
+
+        before: CAST(items AS INT[2])
+        after:  CAST(array_slice(items, 1, <the largest position>) AS INT[2])
+    """
+    if node.op not in CASTS or node.is_constant:
+        return node
+    items, *others = node.args
+    source, target = catalog.type_of(items), catalog.type_of(node)
+    if not (pat.is_fixed_size_list(target) and (pat.is_list(source) or pat.is_large_list(source))):
+        return node
+    catalog.faults.add(Fault.CONVERSION)
+    copied = ex.call("array_slice", items, ex.number(1), ex.number(2**31 - 1))
+    return node.with_args([copied, *others])
+
+
 def is_try_cast(node: Expr) -> bool:
     """Whether ``node`` is a cast that gives null for a value that does not fit."""
     return node.op in _TRY_FUNCTIONS or node.template.startswith(("(TRY_CAST", "(SAFE_CAST"))
