@@ -104,6 +104,7 @@ def test_a_column_that_is_compared_with_a_text_parameter_is_text(folder):
         ("select id from new join names using (code)", [3]),
         ("select id from new join names on new.code >= names.code and new.code < '1.2'", [3]),
         ("select code from new where id = 3 union all select 'A'", ["1.10", "A"]),
+        ("select id from new where amount > 9 and lower(null) in (select amount from new)", []),
         ("select code from new intersect select code from names", ["1.10"]),
         ("select 'max: ' || amount from (select max(amount) as amount from new)", ["max: 10"]),
         ("select max(amount) from new, (select 'a' as amount2) where amount2 like 'a'", [10]),

@@ -21,7 +21,13 @@ from laminar.io.nested import is_text, storage
 from laminar.io.read.dirty_columns import TextUses
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr, Subquery, case_results
+from laminar.query.corrections.algebra.expressions import (
+    Column,
+    Expr,
+    Subquery,
+    case_results,
+    string_of,
+)
 from laminar.query.corrections.rules.scalars.casts import CASTS
 
 InputColumn: TypeAlias = tuple[str, str]
@@ -134,8 +140,9 @@ class _Finder:
             if not text.is_constant:
                 yield self._as_operands(columns)
                 continue
-            string = self._catalog.constant_text(text)
-            if is_ordered and not string:  # a null suits any type
+            string = string_of(text) or self._catalog.constant_text(text)  # which runs a query
+            if not string and (is_ordered or string_of(text) is None):  # a null requires no type
+                yield self._as_operands(() if is_ordered else columns)
                 continue
             for column in columns:
                 # DataFusion reads times in many forms, such as 20260105.

@@ -9,6 +9,7 @@ from deltalake import convert_to_deltalake
 
 from laminar import flow
 from laminar.errors import LaminarError
+from laminar.io.read.parquet.checksums import verify
 from tests.io.read.generated import query
 from tests.io.test_input_options import read
 from tests.seeds import seeds
@@ -86,3 +87,17 @@ def test_query_checks_the_columns_that_it_scans_in_each_part_of_a_large_file(tmp
         assert "damaged" in failure(query, "select bit_xor(n) from t", tmp_path)
     found = query("select sum(id) as total from t", tmp_path)
     assert found.to_pylist() == [{"total": sum(range(60_000))}]
+
+
+@pytest.mark.parametrize("field_tag_at", [4, 6, 9, 12])
+@pytest.mark.parametrize("bit", range(4))
+def test_a_damaged_first_header_does_not_turn_the_checks_off(tmp_path, field_tag_at, bit):
+    path, rows = tmp_path / "a.parquet", pa.table({"n": range(10**12, 10**12 + 300)})
+    options = {"compression": "none", "use_dictionary": False, "write_statistics": False}
+    pq.write_table(rows, path, write_page_checksum=True, max_rows_per_page=100, **options)
+    data = bytearray(path.read_bytes())
+    data[field_tag_at] ^= 1 << bit
+    data[data.index((10**12 + 250).to_bytes(8, "little"))] ^= 1
+    path.write_bytes(data)
+    with pytest.raises(LaminarError, match="damaged"):
+        verify(str(path), ["n"])

@@ -49,9 +49,9 @@ def verify_chunks(path: str, name: str, chunks: Sequence[range]) -> None:
 
 
 def _has_checksums(file: pa.NativeFile, offset: int) -> bool:
-    """Writers set all or none."""
+    """Writers set all or none. A damaged first header does not tell, so all pages are examined."""
     page = read_page(file, offset)
-    return page is not None and page.checksum is not None
+    return page is None or page.checksum is not None or not (page.values or page.is_dictionary)
 
 
 def _is_intact(file: Any, chunk: range) -> bool:
