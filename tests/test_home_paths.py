@@ -37,14 +37,17 @@ def keys(folder):
     ("existing", "path", "is_kept"),
     [
         ([], "~/out", False),
-        (["~/other"], "~/out", False),
+        (["~"], "~/out", False),
+        (["~/day1"], "~/day2", True),
+        (["~/day1/part", "../home/day2/part"], "~/day*/part", True),
+        (["~/other", "../home/day1/part"], "~/day*/part", False),
         (["~/out"], "~/out", True),
         (["~/out", "../home/out"], "~/out", True),
         (["~/out"], "~/out/*.parquet", True),
         (["~/table"], "~/table/second-run", True),
         (["~/table"], "delta:~/table", True),
         (["~/data/out", "../home/data/in"], "~/data/in", False),
-        ([f"~/{hidden_name('out', 'staging', 1, 'a')}"], "~/out", True),
+        ([f"~/{hidden_name('out', 'staging', 1, 'a')}", "../home/out"], "~/out", True),
     ],
 )
 def test_a_path_stays_where_an_earlier_run_has_left_files(existing, path, is_kept, home, caplog):

@@ -101,6 +101,21 @@ def test_no_interpreter_is_started_in_vain(job, monkeypatch):
     assert discarded == []
 
 
+@pytest.mark.parametrize(
+    "run",
+    [
+        lambda data, **options: laminar.sql("select * from t", {"t": data}, **options),
+        lambda data, **options: laminar.map_batches(lambda batch: batch, data, **options),
+    ],
+    ids=["sql", "map_batches"],
+)
+def test_the_early_check_uses_up_no_iterator(run):
+    pq.write_table(pa.table({"k": [1, 1, 2], "v": [9, 5, 1], "unused": [0, 0, 0]}), "in.parquet")
+    options = {"select": iter("kv"), "partition_by": iter("k"), "sort_by": iter("v")}
+    run(iter(["in.parquet"]), out="out", partitions=1, **options)
+    assert pq.read_table("out/k=1").to_pydict() == {"v": [5, 9]}
+
+
 @pytest.mark.parametrize("function", [laminar.sql, laminar.map_batches, flow.run])
 def test_annotations_resolve_although_their_modules_load_late(function):
     results = typing.get_args(typing.get_type_hints(function)["return"])
@@ -135,6 +150,7 @@ def test_a_shuffle_of_a_small_input_starts_one_worker():
     assert workers("small.parquet") == workers(pq.read_table("small.parquet")) == 1
     assert sorted(pq.read_table("out")["k"].to_pylist()) == list(range(100))
     assert workers("small.parquet", workers=2) == 2
+    assert workers("small.parquet", partitions=65) == DEFAULT_WORKERS
     assert workers(write_large_file(300_000)) == DEFAULT_WORKERS
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from laminar import compute, query
 from laminar.batch.__main__ import WORKER_MODULE, worker_arguments
-from laminar.batch.request.inputs import STREAM, Data, input_names, make_named_inputs
+from laminar.batch.request.inputs import Data, input_names, make_named_inputs
 from laminar.batch.request.options import CallOptions, ReadOptions, WriteOptions, option_group
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
@@ -47,11 +47,10 @@ def single_call(method: str, subject: object, data: Any, **options: Any) -> Any:
 
 def _seems_valid(inputs: Mapping[str, Data], options: Mapping[str, Any], size: WorkerSize) -> bool:
     """Whether the options fit together. If not, no process starts, and the call says why."""
+    if not (_is_rereadable(inputs) and _is_rereadable(options)):  # a check would use them up
+        return False
     try:
-        sources = {}
-        for name, data in inputs.items():
-            is_one_shot = isinstance(data, Iterable) and not isinstance(data, Collection)
-            sources[name] = (STREAM,) if is_one_shot else input_names(data)
+        sources = {name: input_names(data) for name, data in inputs.items()}
         reading = option_group(ReadOptions, options).given
         named_inputs = make_named_inputs(sources, InputOptions(), **reading)
         writing = option_group(WriteOptions, options).spec_fields()
@@ -60,3 +59,9 @@ def _seems_valid(inputs: Mapping[str, Data], options: Mapping[str, Any], size: W
     except (LaminarError, TypeError, AttributeError, ValueError):
         return False
     return True
+
+
+def _is_rereadable(value: object) -> bool:
+    if isinstance(value, Mapping):
+        return all(map(_is_rereadable, value.values()))
+    return isinstance(value, Collection) or not isinstance(value, Iterable)

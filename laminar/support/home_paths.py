@@ -15,31 +15,29 @@ def expand_home(path: str | os.PathLike[str], base: str | Path = "") -> str:
     """Replace a leading ``~`` or ``~user`` by the home folder. ``delta:`` may precede the path.
 
     Releases before 0.7 created a folder named ``~`` in ``base``, by default the working directory.
-    A path that such a run has used is kept, with a warning, so that no job starts again from zero.
+    While it has files, paths stay there with a warning, so that no job starts again from zero and
+    no data set is split. Only what exists in the home folder alone is taken from there.
     """
     text = os.fspath(path)
     if text[:7] == "delta:~":
         return "delta:" + expand_home(text.removeprefix("delta:"), base)
-    if os.path.expanduser(text) == text:
+    expanded = os.path.expanduser(text)
+    if expanded == text:
         return text
-    if _is_used_literally(Path(text), Path(base)):
-        folder = Path(text).parts[0]
-        _warn_once(text, os.path.abspath(Path(base, folder)), os.path.expanduser(folder))
-        return text
-    return os.path.expanduser(text)
+    tilde = Path(text).parts[0]
+    if not any(Path(base, tilde).glob("*")):
+        return expanded
+    if _exists(Path(expanded)) and not _exists(Path(base, text)):
+        return expanded
+    _warn_once(text, os.path.abspath(Path(base, tilde)), os.path.expanduser(tilde))
+    return text
 
 
-def _is_used_literally(path: Path, base: Path) -> bool:
-    """The longest part of ``path`` that exists decides, so a glob follows its folder."""
-    literal = base / path
-    if any(literal.parent.glob(f".{glob.escape(literal.name)}.laminar*")):  # an unfinished output
-        return True
-    for part in (path, *path.parents[:-2]):
-        if os.path.lexists(base / part):
-            return True
-        if os.path.lexists(os.path.expanduser(part)):
-            return False
-    return False
+def _exists(path: Path) -> bool:
+    """Whether a path, the matches of a glob, or the hidden folder of an unfinished output exist."""
+    unfinished = path.parent / f".{glob.escape(path.name)}.laminar*"
+    patterns = (glob.escape(str(path)), str(path), str(unfinished))
+    return any(any(glob.iglob(pattern, recursive=True)) for pattern in patterns)
 
 
 @lru_cache

@@ -78,6 +78,10 @@ class WriteOptions:
     compression: str | None = None
     overwrite: bool = False
 
+    def __post_init__(self) -> None:
+        for name in ("sort_by", "partition_by"):  # an iterator can be read only once
+            object.__setattr__(self, name, column_names(getattr(self, name)))
+
     def output_options(self, *, split_hot_keys: bool = False) -> OutputOptions:
         """The options for the layout and the table. Raises ``ConfigError``."""
         return OutputOptions(

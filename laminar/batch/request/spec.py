@@ -31,6 +31,9 @@ from laminar.io.target import Target
 from laminar.partition.hash_names import PERMUTATION_VERSION, HashName, check_hash
 from laminar.support.numpy_scalars import python_value
 
+SMALL_PARTITIONS_MAX: Final = 64
+"""Each partition needs memory on its worker, however few rows it has."""
+
 if TYPE_CHECKING:
     Location = Path | str
 else:
@@ -175,15 +178,12 @@ class JobSpec:
         return replace(self, **size._asdict())
 
     def fitted_to_input(self) -> JobSpec:
-        """Replace the default local workers of a shuffle by one, if the input is small.
-
-        That worker owns all partitions, so it gets the memory of all.
-        """
+        """Replace the default local workers of a new shuffle by one, if that is enough."""
         sizing = self.sizing
-        is_default = sizing is not None and not (sizing.workers or sizing.memory_limit_bytes)
-        if not (is_default and self.workers > 1 and are_small_files(self.inputs)):
+        if sizing is None or sizing.workers or sizing.memory_limit_bytes or self.resume:
             return self
-        return replace(self, workers=1, memory_limit_bytes=self.workers * self.memory_limit_bytes)
+        is_small = sizing.partitions <= SMALL_PARTITIONS_MAX and are_small_files(self.inputs)
+        return replace(self, workers=1) if is_small else self
 
     def for_table(self, writing: OutputOptions | None) -> JobSpec:
         """A copy of the spec with ``writing``, the output options of the job's target table.
