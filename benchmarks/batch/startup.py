@@ -42,7 +42,8 @@ PROGRAMS = {
         "flow.run(job.write(flow.parquet(f'{out}/rows')), store=f'{out}/state')"
     ),
     DUCKDB: (
-        "import duckdb; t = duckdb.read_parquet(source); print(duckdb.sql(query).fetchone()[0])"
+        "import duckdb; duckdb.read_parquet(source).create_view('t'); "
+        "print(duckdb.sql(query).fetchall()[0][0])"
     ),
     IMPORTS: f"import numpy, pyarrow.parquet, datafusion; print({TOTAL})",
 }
@@ -68,8 +69,8 @@ def contests(settings: Settings) -> Iterator[Contest]:
         repeats=9,
     )
     queries = [
-        Contestant(name, partial(_repeated_query, name, source), ours=name != DUCKDB)
-        for name in (SINGLE_CALL, CONTEXT, DUCKDB)
+        Contestant(name, partial(_repeated_query, name, source), ours=name == CONTEXT)
+        for name in (CONTEXT, SINGLE_CALL, DUCKDB)
     ]
     yield Contest("A further query", "ms", higher_is_better=False, groups=[queries], repeats=9)
 
