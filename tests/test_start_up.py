@@ -68,6 +68,12 @@ def many_cores(monkeypatch):
     monkeypatch.setattr("laminar.batch.request.sizing.memory_limit_bytes", lambda: 64 << 30)
 
 
+class ReadableOnce(list):
+    def __iter__(self):
+        while self:
+            yield self.pop(0)
+
+
 def write_large_file(rows):
     keys = pc.cast(pc.floor(pc.multiply(pc.random(rows, initializer=7), 2.0**40)), pa.int64())
     pq.write_table(pa.table({"k": keys}), "large.parquet", row_group_size=100_000)
@@ -112,7 +118,7 @@ def test_no_interpreter_is_started_in_vain(job, monkeypatch):
 def test_the_early_check_uses_up_no_iterator(run):
     pq.write_table(pa.table({"k": [1, 1, 2], "v": [9, 5, 1], "unused": [0, 0, 0]}), "in.parquet")
     options = {"select": iter("kv"), "partition_by": iter("k"), "sort_by": iter("v")}
-    run(iter(["in.parquet"]), out="out", partitions=1, **options)
+    run(ReadableOnce(["in.parquet"]), out="out", partitions=1, **options)
     assert pq.read_table("out/k=1").to_pydict() == {"v": [5, 9]}
 
 
@@ -126,6 +132,7 @@ def test_a_submodule_of_a_lazy_package_is_an_attribute():
     code = "from laminar import flow; print(flow.testing.JobTester is flow.JobTester)"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "True\n"
     assert not hasattr(flow, "no_such_name")
+    assert not hasattr(flow, "no.such.name")
 
 
 @pytest.mark.usefixtures("many_cores")
@@ -187,7 +194,7 @@ def test_files_are_small_only_if_all_of_them_fit_the_limit(tmp_path, seed):
     rng, folders, total_bytes = random.Random(seed), [tmp_path / "in"], 0
     folders[0].mkdir()
     for number in range(rng.randrange(1, 20)):
-        path = rng.choice(folders) / str(number)
+        path = rng.choice(folders) / f"{number}.csv"
         if rng.random() < 0.3:
             path.mkdir()
             folders.append(path)
@@ -201,8 +208,16 @@ def test_files_are_small_only_if_all_of_them_fit_the_limit(tmp_path, seed):
 def test_what_cannot_be_measured_quickly_is_not_small():
     os.mkdir("many")
     for number in range(300):
-        open(f"many/{number}", "w").close()
+        open(f"many/{number}.csv", "w").close()
     os.mkdir("loop")
     os.symlink(".", "loop/again")
-    for name in ("many", "loop", "*.parquet", "s3://bucket/small.parquet", "missing"):
+    open("v1.metadata.json", "w").close()
+    for name in (
+        "many",
+        "loop",
+        "v1.metadata.json",
+        "*.parquet",
+        "s3://bucket/small.parquet",
+        "missing",
+    ):
         assert not are_small_files(["small.parquet", name])

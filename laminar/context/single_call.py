@@ -8,13 +8,13 @@ context.
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import Any
 
 from laminar import compute, query
 from laminar.batch.__main__ import WORKER_MODULE, worker_arguments
-from laminar.batch.request.inputs import Data, input_names, make_named_inputs
+from laminar.batch.request.inputs import STREAM, Data, input_names, make_named_inputs
 from laminar.batch.request.options import CallOptions, ReadOptions, WriteOptions, option_group
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
@@ -46,11 +46,13 @@ def single_call(method: str, subject: object, data: Any, **options: Any) -> Any:
 
 
 def _seems_valid(inputs: Mapping[str, Data], options: Mapping[str, Any], size: WorkerSize) -> bool:
-    """Whether the options fit together. If not, no process starts, and the call says why."""
-    if not (_is_rereadable(inputs) and _is_rereadable(options)):  # a check would use them up
-        return False
+    """Whether the plain values fit together. If not, no process starts, and the call says why."""
+    options = {name: value for name, value in options.items() if _is_plain(value)}
     try:
-        sources = {name: input_names(data) for name, data in inputs.items()}
+        sources = {
+            name: input_names(data) if _is_plain(data) else (STREAM,)
+            for name, data in inputs.items()
+        }
         reading = option_group(ReadOptions, options).given
         named_inputs = make_named_inputs(sources, InputOptions(), **reading)
         writing = option_group(WriteOptions, options).spec_fields()
@@ -61,7 +63,10 @@ def _seems_valid(inputs: Mapping[str, Data], options: Mapping[str, Any], size: W
     return True
 
 
-def _is_rereadable(value: object) -> bool:
-    if isinstance(value, Mapping):
-        return all(map(_is_rereadable, value.values()))
-    return isinstance(value, Collection) or not isinstance(value, Iterable)
+def _is_plain(value: object) -> bool:
+    """Any other object may be readable only once, so only the call itself looks at it."""
+    if type(value) is dict:
+        return all(map(_is_plain, value.values()))
+    if type(value) is list or type(value) is tuple:
+        return all(map(_is_plain, value))
+    return isinstance(value, str | int | float | os.PathLike | None)

@@ -16,6 +16,7 @@ from laminar.support.redaction import without_secrets
 _URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 
 SMALL_INPUT_BYTES: Final = 1 << 20
+_DATA_SUFFIXES: Final = (".parquet", ".arrow", ".arrows", ".feather", ".csv", ".tsv", ".jsonl")
 _ENTRIES_MAX: Final = 256
 _ENTRY_BYTES: Final = SMALL_INPUT_BYTES // _ENTRIES_MAX
 """Each file and folder counts with this overhead, which bounds the search."""
@@ -57,7 +58,8 @@ def location(name: str) -> Path | str:
 def are_small_files(names: Iterable[str]) -> bool:
     """Whether ``names`` are local files or folders that are too small for several workers.
 
-    Globs, URIs and unreadable paths do not count as small.
+    Globs, URIs and unreadable paths do not count as small. Nor do other kinds of files, such as
+    the metadata of a table, which may refer to any amount of data.
     """
     unvisited, size_bytes = list(names), 0
     try:
@@ -67,6 +69,8 @@ def are_small_files(names: Iterable[str]) -> bool:
             if os.path.isdir(path):
                 with os.scandir(path) as entries:
                     unvisited += (entry.path for entry in islice(entries, _ENTRIES_MAX))
+            elif not path.endswith(_DATA_SUFFIXES):
+                return False
     except (OSError, ValueError):  # the job reports it
         return False
     return not unvisited and size_bytes <= SMALL_INPUT_BYTES

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import logging
 import os
 from functools import lru_cache
@@ -15,8 +14,8 @@ def expand_home(path: str | os.PathLike[str], base: str | Path = "") -> str:
     """Replace a leading ``~`` or ``~user`` by the home folder. ``delta:`` may precede the path.
 
     Releases before 0.7 created a folder named ``~`` in ``base``, by default the working directory.
-    While it has files, paths stay there with a warning, so that no job starts again from zero and
-    no data set is split. Only what exists in the home folder alone is taken from there.
+    While it has files, all paths stay there with a warning, so that no job starts again from zero
+    and no data set is split.
     """
     text = os.fspath(path)
     if text[:7] == "delta:~":
@@ -27,17 +26,8 @@ def expand_home(path: str | os.PathLike[str], base: str | Path = "") -> str:
     tilde = Path(text).parts[0]
     if not any(Path(base, tilde).glob("*")):
         return expanded
-    if _exists(Path(expanded)) and not _exists(Path(base, text)):
-        return expanded
     _warn_once(text, os.path.abspath(Path(base, tilde)), os.path.expanduser(tilde))
     return text
-
-
-def _exists(path: Path) -> bool:
-    """Whether a path, the matches of a glob, or the hidden folder of an unfinished output exist."""
-    unfinished = path.parent / f".{glob.escape(path.name)}.laminar*"
-    patterns = (glob.escape(str(path)), str(path), str(unfinished))
-    return any(any(glob.iglob(pattern, recursive=True)) for pattern in patterns)
 
 
 @lru_cache

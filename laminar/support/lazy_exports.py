@@ -28,7 +28,7 @@ def export_lazily(package: dict[str, Any]) -> Callable[[str], object]:
         try:
             return import_module(submodule)  # as in `flow.testing.JobTester`
         except ModuleNotFoundError as error:
-            if error.name != submodule:
+            if not f"{submodule}.".startswith(f"{error.name}."):
                 raise
         raise AttributeError(f"module {package['__name__']!r} has no attribute {name!r}")
 

@@ -212,10 +212,11 @@ def test_a_subquery_of_text_skips_row_groups(cast, tmp_path):
     "rows",
     ["(select * from t limit 50 offset 3)", "(select k, first_value(l) l from t group by k)"],
 )
-def test_a_cast_to_a_fixed_size_keeps_each_list_with_its_row(rows, kind, tmp_path):
+@pytest.mark.parametrize("cast", ["l::bigint[2]", "cast({'a': l} as struct<a bigint[2]>)['a']"])
+def test_a_cast_to_a_fixed_size_keeps_each_list_with_its_row(cast, rows, kind, tmp_path):
     lists = [None if k % 7 == 0 else [k, None if k % 3 else -k] for k in range(30_000)]
     table = pa.table({"k": range(len(lists)), "l": pa.array(lists, kind(pa.int64()))})
     pq.write_table(table, tmp_path / "0.parquet")
-    result = run(f"select k, l::bigint[2] from {rows}", {"t": tmp_path}, workers=1).table
+    result = run(f"select k, {cast} from {rows}", {"t": tmp_path}, workers=1).table
     assert result.num_rows >= 50
     assert result[1].to_pylist() == [lists[k] for k in result[0].to_pylist()]

@@ -7,6 +7,7 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.nested_types import any_type
 from laminar.io.conversion.exact import is_number
 from laminar.io.nested import decoded_type, is_text
 from laminar.query.corrections.algebra import expressions as ex
@@ -83,21 +84,22 @@ def parse_without_seconds(node: Expr, catalog: Catalog) -> Expr:
 
 
 def copy_before_fixed_size(node: Expr, catalog: Catalog) -> Expr:
-    """Copy lists before a cast to a fixed size, which gives a slice of a batch the first rows.
+    """Copy a value before a cast to lists of fixed size, which gives a slice the first rows.
 
     ::
 
         before: CAST(items AS INT[2])
-        after:  CAST(array_slice(items, 1, <the largest position>) AS INT[2])
+        after:  CAST(array_element(make_array(items), 1) AS INT[2])
     """
     if node.op not in CASTS or node.is_constant:
         return node
     items, *others = node.args
     source, target = catalog.type_of(items), catalog.type_of(node)
-    if not (pat.is_fixed_size_list(target) and (pat.is_list(source) or pat.is_large_list(source))):
+    has_offsets = any_type(source, lambda kind: pat.is_list(kind) or pat.is_large_list(kind))
+    if not (has_offsets and any_type(target, pat.is_fixed_size_list)):
         return node
     catalog.faults.add(Fault.CONVERSION)
-    copied = ex.call("array_slice", items, ex.number(1), ex.number(2**31 - 1))
+    copied = ex.call("array_element", ex.call("make_array", items), ex.number(1))
     return node.with_args([copied, *others])
 
 
