@@ -38,6 +38,7 @@ def test_every_limit_has_its_unit_in_its_name():
     assert all(name.endswith(("_bytes", "_max", "_s")) for name in LIMITS)
 
 
+@pytest.mark.filterwarnings("ignore:.*text counts as true")
 def test_a_switch_given_as_text_is_refused():
     with pytest.raises(ConfigError, match="shorten_switch_interval must be True or False"):
         ShuffleConfig(shorten_switch_interval="false")

@@ -153,7 +153,7 @@ BUGS = {
     ),
     "a receiver closes although its credit is lost": (
         outages.run_seed,
-        (ShuffleReceiver.__aexit__, "if exc_type is None:", "if False:"),
+        (ShuffleReceiver.__aexit__, "if exc is None:", "if False:"),
         {"reporting"},
     ),
     "the reserve serves inputs behind a barrier": (
@@ -187,7 +187,7 @@ BUGS = {
     ),
     "a silent holder is not probed": (
         fetches.run_seed,
-        (Fetcher._check_holders, "self._send_probe(peer)", "pass"),
+        (Fetcher._check_holders, "self._send(peer, pending=None)", "pass"),
         {"hang", "leak"},
     ),
     "a loss names the outputs of other holders": (
