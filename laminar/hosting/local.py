@@ -65,7 +65,7 @@ class LocalHost:
         self.workers = workers
         self.on_warning: Callable[[str], None] = _log.warning
         self.network = WorkerNetwork(new_key(), listen, replace(options, encryption=encryption))
-        self._preloaded: list[tuple[list[str], PipedProcess]] = []
+        self._preloaded: list[tuple[object, PipedProcess]] = []
 
     async def __aenter__(self) -> Self:
         return self
@@ -76,7 +76,7 @@ class LocalHost:
         """See :class:`~laminar.hosting.host.Host`."""
         for entry in self._preloaded:
             command, process = entry
-            if command == [module, *arguments]:
+            if command == (module, *arguments, environment()):
                 self._preloaded.remove(entry)
                 return ChildProcess(name, await _with_network(process, self.network))
         return ChildProcess(name, await start(module, arguments, self.network))
@@ -86,11 +86,12 @@ class LocalHost:
         """Start interpreters that import ``module`` while the caller prepares its job.
 
         An interpreter has no network settings and no work until :meth:`start` is called with the
-        same arguments, and makes it a worker. Leaving the block kills the unused ones.
+        same arguments and environment. Leaving the block kills the unused ones.
         """
         try:
             for arguments in argument_lists:
-                self._preloaded.append(([module, *arguments], _spawn(module, arguments)))
+                command = (module, *arguments, environment())
+                self._preloaded.append((command, _spawn(module, arguments)))
             yield
         finally:
             while self._preloaded:

@@ -92,8 +92,11 @@ async def test_a_preloaded_interpreter_becomes_a_worker_or_is_killed(monkeypatch
         other = await host.start("other", WORKER, ["other"])
         worker = await host.start("first", WORKER, ["first"])
         assert (worker.pid, len(spawned)) == (first, 3)
+        monkeypatch.setenv("SET_AFTER_PRELOADING", "1")
+        later = await host.start("later", WORKER, ["unused"])
+        assert later.pid != unused
     assert is_gone(unused)
-    for child in (worker, other):
+    for child in (worker, other, later):
         await child.close_input()
         assert await child.process.wait() == 0
         await child.aclose()
