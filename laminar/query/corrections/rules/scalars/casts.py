@@ -99,7 +99,10 @@ def copy_before_fixed_size(node: Expr, catalog: Catalog) -> Expr:
     if not (has_offsets and any_type(target, pat.is_fixed_size_list)):
         return node
     catalog.faults.add(Fault.CONVERSION)
-    copied = ex.call("array_element", ex.call("make_array", items), ex.number(1))
+    if pat.is_list(source) or pat.is_large_list(source):  # one copy instead of two
+        copied = ex.call("array_slice", items, ex.number(1), ex.number(2**31 - 1))
+    else:
+        copied = ex.call("array_element", ex.call("make_array", items), ex.number(1))
     return node.with_args([copied, *others])
 
 
