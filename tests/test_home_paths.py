@@ -37,24 +37,32 @@ def keys(folder):
     ("existing", "path", "is_kept"),
     [
         ([], "~/out", False),
-        (["~"], "~/out", False),
+        (["~/logs", "../home/state"], "~/state", False),
+        (["~/logs", "../home/lake/day=1"], "~/lake/day=2", False),
+        (["~/project/logs", "../home/project/state"], "~/project/state", False),
         (["~/day1"], "~/day2", True),
         (["~/day1/part", "../home/day2/part"], "~/day*/part", True),
-        (["~/other", "../home/day1/part"], "~/day*/part", True),
+        (["~/other", "../home/day1/part"], "~/day*/part", False),
         (["~/out"], "~/out", True),
         (["~/out", "../home/out"], "~/out", True),
         (["~/out"], "~/out/*.parquet", True),
         (["~/table"], "~/table/second-run", True),
         (["~/table"], "delta:~/table", True),
-        (["~/data/out", "../home/data/in"], "~/data/in", True),
-        ([f"~/{hidden_name('out', 'staging', 1, 'a')}", "../home/out"], "~/out", True),
+        (["~/data/out", "../home/data/in"], "~/data/in", False),
+        ([f"~/{hidden_name('out', 'staging', 1, 'a')}"], "~/out", True),
     ],
 )
 def test_a_path_stays_where_an_earlier_run_has_left_files(existing, path, is_kept, home, caplog):
     for folder in existing:
         os.makedirs(folder)
+        Path(folder, "file").touch()
     assert expand_home(path) == (path if is_kept else path.replace("~", str(home)))
     assert (f"move the contents of that folder to {home}" in caplog.text) == is_kept
+
+
+def test_empty_folders_keep_no_path(home):
+    os.makedirs("./~/out")
+    assert expand_home("~/out") == str(home / "out")
 
 
 @pytest.mark.parametrize("path", ["./~/a", "a/~", "~no such user/a", "s3://bucket/~", "delta:a"])
