@@ -27,13 +27,14 @@ def verify(path: str, columns: Collection[str], offsets: range | None = None) ->
     """
     try:
         with pa.OSFile(path, "rb") as file:
-            if not _has_checksums(file, FIRST_PAGE):
+            if not _has_checksums(file, [FIRST_PAGE]):
                 return
             chunks = []
             for group in groups_of(pq.read_metadata(file)):
                 if group.num_rows and (offsets is None or chunk_start(group.column(0)) in offsets):
                     chunks += chunk_ranges(group, columns)
-            is_intact = all(_is_intact(file, chunk) for chunk in chunks)
+            is_checked = _has_checksums(file, [FIRST_PAGE, *(chunk.start for chunk in chunks)])
+            is_intact = not is_checked or all(_is_intact(file, chunk) for chunk in chunks)
     except READ_ERRORS as error:
         raise unreadable(path, "Parquet", error) from error
     if not is_intact:
@@ -43,15 +44,18 @@ def verify(path: str, columns: Collection[str], offsets: range | None = None) ->
 def verify_chunks(path: str, name: str, chunks: Sequence[range]) -> None:
     """Like :func:`verify`, for a copy of the file ``name`` that has only these column chunks."""
     with pa.OSFile(path, "rb") as file:
-        is_checked = chunks and _has_checksums(file, chunks[0].start)
+        is_checked = _has_checksums(file, [chunk.start for chunk in chunks])
         if is_checked and not all(_is_intact(file, chunk) for chunk in chunks):
             raise damaged(name)
 
 
-def _has_checksums(file: pa.NativeFile, offset: int) -> bool:
-    """Writers set all or none. A damaged first header does not tell, so all pages are examined."""
-    page = read_page(file, offset)
-    return page is None or page.checksum is not None or not (page.values or page.is_dictionary)
+def _has_checksums(file: pa.NativeFile, offsets: Sequence[int]) -> bool:
+    """Writers set all or none, so the first intact header tells. Without one, assume checksums."""
+    for offset in offsets:
+        page = read_page(file, offset)
+        if page is not None and (page.checksum is not None or page.values or page.is_dictionary):
+            return page.checksum is not None
+    return True
 
 
 def _is_intact(file: Any, chunk: range) -> bool:
