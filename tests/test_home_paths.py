@@ -37,18 +37,17 @@ def keys(folder):
     ("existing", "path", "is_kept"),
     [
         ([], "~/out", False),
-        (["~/logs", "../home/state"], "~/state", False),
-        (["~/logs", "../home/lake/day=1"], "~/lake/day=2", False),
-        (["~/project/logs", "../home/project/state"], "~/project/state", False),
+        (["~/lake/2026/01", "../home/lake/raw"], "~/lake/**/file", True),
+        (["~/sales/day1", "../home/sales/day2"], "~/sales/day2", True),
         (["~/day1"], "~/day2", True),
         (["~/day1/part", "../home/day2/part"], "~/day*/part", True),
-        (["~/other", "../home/day1/part"], "~/day*/part", False),
+        (["~/other", "../home/day1/part"], "~/day*/part", True),
         (["~/out"], "~/out", True),
         (["~/out", "../home/out"], "~/out", True),
         (["~/out"], "~/out/*.parquet", True),
         (["~/table"], "~/table/second-run", True),
         (["~/table"], "delta:~/table", True),
-        (["~/data/out", "../home/data/in"], "~/data/in", False),
+        (["~/data/out", "../home/data/in"], "~/data/in", True),
         ([f"~/{hidden_name('out', 'staging', 1, 'a')}"], "~/out", True),
     ],
 )
@@ -137,6 +136,13 @@ def test_a_stream_of_an_earlier_release_resumes_in_the_folder_named_tilde(home):
     run("~")
     assert keys("./~/out") == [1, 2, 3, 4]
     assert os.listdir(home) == ["in.csv"]
+
+
+@pytest.mark.slow
+def test_rows_are_appended_in_the_folder_named_tilde():
+    for out in ("./~/out", "~/out"):
+        laminar.run_shuffle(ROWS, by="k", partitions=1, out=out, append=True, workers=1)
+    assert keys("./~/out") == [1, 1, 2, 2, 3, 3]
 
 
 @pytest.mark.parametrize(

@@ -291,6 +291,7 @@ def _sample_file(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
 
 
 def _read_first_rows(path: Path) -> tuple[pa.Schema, pa.RecordBatch]:
+    path = path.absolute()  # pyarrow would expand a leading tilde
     first_batch: pa.RecordBatch | None = None
     if path.suffix == ".parquet":
         with pq.ParquetFile(path) as file:
