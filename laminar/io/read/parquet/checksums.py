@@ -33,8 +33,7 @@ def verify(path: str, columns: Collection[str], offsets: range | None = None) ->
             for group in groups_of(pq.read_metadata(file)):
                 if group.num_rows and (offsets is None or chunk_start(group.column(0)) in offsets):
                     chunks += chunk_ranges(group, columns)
-            is_checked = _has_checksums(file, [FIRST_PAGE, *(chunk.start for chunk in chunks)])
-            is_intact = not is_checked or all(_is_intact(file, chunk) for chunk in chunks)
+            is_intact = _are_intact(file, chunks, FIRST_PAGE)
     except READ_ERRORS as error:
         raise unreadable(path, "Parquet", error) from error
     if not is_intact:
@@ -44,9 +43,14 @@ def verify(path: str, columns: Collection[str], offsets: range | None = None) ->
 def verify_chunks(path: str, name: str, chunks: Sequence[range]) -> None:
     """Like :func:`verify`, for a copy of the file ``name`` that has only these column chunks."""
     with pa.OSFile(path, "rb") as file:
-        is_checked = _has_checksums(file, [chunk.start for chunk in chunks])
-        if is_checked and not all(_is_intact(file, chunk) for chunk in chunks):
+        if not _are_intact(file, chunks):
             raise damaged(name)
+
+
+def _are_intact(file: pa.NativeFile, chunks: Sequence[range], *other_pages: int) -> bool:
+    """The headers at ``other_pages`` only help to tell whether the file has checksums."""
+    is_checked = _has_checksums(file, [*other_pages, *(chunk.start for chunk in chunks)])
+    return not is_checked or all(_is_intact(file, chunk) for chunk in chunks)
 
 
 def _has_checksums(file: pa.NativeFile, offsets: Sequence[int]) -> bool:
