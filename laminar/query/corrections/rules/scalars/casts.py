@@ -89,21 +89,24 @@ def copy_before_fixed_size(node: Expr, catalog: Catalog) -> Expr:
     ::
 
         before: CAST(items AS INT[2])
-        after:  CAST(array_element(make_array(items), 1) AS INT[2])
+        after:  CAST(array_slice(items, 1, 2147483647) AS INT[2])
     """
     if node.op not in CASTS or node.is_constant:
         return node
     items, *others = node.args
     source, target = catalog.type_of(items), catalog.type_of(node)
-    has_offsets = any_type(source, lambda kind: pat.is_list(kind) or pat.is_large_list(kind))
-    if not (has_offsets and any_type(target, pat.is_fixed_size_list)):
+    if not (any_type(source, _has_offsets) and any_type(target, pat.is_fixed_size_list)):
         return node
     catalog.faults.add(Fault.CONVERSION)
-    if pat.is_list(source) or pat.is_large_list(source):  # one copy instead of two
+    if _has_offsets(source):  # one copy instead of two
         copied = ex.call("array_slice", items, ex.number(1), ex.number(2**31 - 1))
     else:
         copied = ex.call("array_element", ex.call("make_array", items), ex.number(1))
     return node.with_args([copied, *others])
+
+
+def _has_offsets(kind: pa.DataType) -> bool:
+    return bool(pat.is_list(kind) or pat.is_large_list(kind))
 
 
 def is_try_cast(node: Expr) -> bool:
