@@ -4,9 +4,11 @@ import dataclasses
 import os
 from pathlib import Path
 
+import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from pyarrow import csv, feather
 
 import laminar
 from laminar import flow
@@ -143,6 +145,46 @@ def test_rows_are_appended_in_the_folder_named_tilde():
     for out in ("./~/out", "~/out"):
         laminar.run_shuffle(ROWS, by="k", partitions=1, out=out, append=True, workers=1)
     assert keys("./~/out") == [1, 1, 2, 2, 3, 3]
+
+
+def write_input(folder, kind, rows):
+    path = Path(folder, f"in.{kind}").absolute()
+    path.parent.mkdir(exist_ok=True)
+    writers = {"parquet": pq.write_table, "csv": csv.write_csv, "arrow": feather.write_feather}
+    if kind == "delta":
+        deltalake.write_deltalake(path, rows)
+    else:
+        writers[kind](rows, path)
+
+
+def stream_job(source, out=None, table=None):
+    sink = flow.parquet(out) if out else flow.delta(table.removeprefix("delta:"))
+    flow.run(flow.read(flow.files(source)).write(sink), store="~/state", **QUIET)
+
+
+JOBS = {
+    "shuffle": lambda source, **target: laminar.run_shuffle(source, by="k", workers=1, **target),
+    "query": lambda source, **target: laminar.sql("select k from t", {"t": source}, **target),
+    "map": lambda source, **target: laminar.map_batches(lambda it: it, source, workers=1, **target),
+    "stream": stream_job,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("job", JOBS)
+@pytest.mark.parametrize(
+    ("kind", "is_table"), [("parquet", True), ("csv", False), ("arrow", False), ("delta", True)]
+)
+def test_no_library_expands_a_path_that_stays(job, kind, is_table, home):
+    """Both pyarrow and deltalake expand a tilde by themselves."""
+    write_input("~", kind, ROWS)
+    write_input(home, kind, pa.table({"k": [7, 8, 9]}))
+    deltalake.write_deltalake(home / "out", pa.table({"k": [7]}))
+    files_at_home = sorted(home.rglob("*"))
+    JOBS[job](f"~/in.{kind}", **({"table": "delta:~/out"} if is_table else {"out": "~/out"}))
+    out = Path("~/out").absolute()
+    assert keys(deltalake.DeltaTable(out).file_uris() if is_table else out) == [1, 2, 3]
+    assert sorted(home.rglob("*")) == files_at_home
 
 
 @pytest.mark.parametrize(

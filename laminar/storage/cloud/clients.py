@@ -263,10 +263,12 @@ def token_provider(uri: str) -> Callable[[], Any] | None:
 
 
 def delta_options(location: str) -> dict[str, Any]:
-    """``table_uri`` and ``storage_options`` of ``deltalake`` for a table in object storage.
+    """``table_uri`` and ``storage_options`` of ``deltalake`` for a table's folder or URI.
 
     Temporary credentials are not refreshed: open the table again before a late commit.
     """
+    if "://" not in location:  # deltalake would expand the tilde of a relative path
+        return {"table_uri": os.path.abspath(location)}
     options = _settings(location) | _temporary_credentials(location)
     if is_azure_account(location) and needs_azure_token(azure_place(location)):
         options["azure_storage_token"] = azure_token()

@@ -34,7 +34,7 @@ class DeltaVersion:
     """The latest version of the table in a folder or at a URI; see ``versions.TableVersion``."""
 
     def __init__(self, table: str) -> None:
-        options = delta_options(table) if is_uri(table) else {"table_uri": os.path.abspath(table)}
+        options = delta_options(table)
         self._name, self._options = table, options
         self._table: Any = deltalake.DeltaTable(**options)
         self.id, self.number = str(self._table.metadata().id), int(self._table.version())
