@@ -55,6 +55,12 @@ def location(name: str) -> Path | str:
     return name if is_uri(name) else Path(name)
 
 
+def absolute_path(name: str) -> str:
+    """Like ``os.path.abspath``, which names another file if ``..`` follows a symbolic link."""
+    start, dots, rest = f"{name}/".rpartition("/../")
+    return os.path.abspath(Path(os.path.realpath(start + dots), f"./{rest}") if dots else name)
+
+
 def are_small_files(names: Iterable[str]) -> bool:
     """Whether ``names`` are local files or folders that are too small for several workers.
 

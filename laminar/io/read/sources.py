@@ -15,7 +15,7 @@ import pyarrow.fs as pafs
 
 from laminar.errors import InputError
 from laminar.io.hive import Keys, keys_of
-from laminar.io.location import is_uri
+from laminar.io.location import absolute_path, is_uri
 from laminar.io.naming import BLOCK
 from laminar.io.read.plan import Rules, SourceFormat
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
@@ -146,7 +146,7 @@ def locate(name: str) -> tuple[pafs.FileSystem, str]:
     Raises :class:`~laminar.errors.InputError` for a URI that Arrow cannot open.
     """
     if not is_uri(name):
-        return pafs.LocalFileSystem(), os.path.abspath(name)
+        return pafs.LocalFileSystem(), absolute_path(name)
     try:
         return arrow_filesystem(name)
     except (pa.ArrowException, OSError, ValueError) as error:

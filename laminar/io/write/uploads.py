@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any, Final
 
 import pyarrow as pa
 
+from laminar.io.location import absolute_path
 from laminar.io.read.sources import local_path, on_filesystem
 
 COPY_BYTES: Final = 32 << 20
@@ -32,7 +32,7 @@ def upload(name: str, content: IO[bytes]) -> None:
 def open_sink(name: str) -> Any:
     """A file for Arrow to write to. A remote one is uploaded when it is closed."""
     if (path := local_path(name)) is not None:
-        return pa.OSFile(os.path.abspath(path), "wb")
+        return pa.OSFile(absolute_path(path), "wb")
     spool: Any = _Spool(name)
     return pa.PythonFile(spool, "w")
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
 from laminar.io.dialects import thrift
+from laminar.io.location import absolute_path
 from laminar.io.read.access.input_file import planned_size
 from laminar.io.read.parquet.footer import with_trailer
 from laminar.io.read.plan import Split
@@ -33,7 +33,7 @@ def link_files(table: Table, engine: Engine) -> None:
     """Link the local files, for an engine that both plans and runs a query."""
     engine.context.sql("set datafusion.execution.collect_statistics = false")
     for split, path in _paths(table, engine):
-        path.symlink_to(os.path.abspath(local_path(split.source) or split.source))
+        path.symlink_to(absolute_path(local_path(split.source) or split.source))
 
 
 def _paths(table: Table, engine: Engine) -> Iterator[tuple[Split, Path]]:

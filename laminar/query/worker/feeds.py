@@ -12,7 +12,6 @@ files in the plan, and gives each task the feeds that create them:
 from __future__ import annotations
 
 import math
-import os
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -34,6 +33,7 @@ from laminar.batch.exchange.shares import Portion
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import split_evenly
 from laminar.batch.worker.partitioned_input import verified_keys
+from laminar.io.location import absolute_path
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
@@ -262,7 +262,7 @@ class Link:
     def prepare(self, workspace: Workspace) -> None:
         link = workspace.engine.folder / self.path
         source = local_path(self.source) or self.source
-        workspace.links.add(link, os.path.abspath(source))
+        workspace.links.add(link, absolute_path(source))
         workspace.cleanup.callback(workspace.links.remove, link)
         checksums.verify(source, self.columns, self.offsets)
         workspace.widths.unread.append((link, self.offsets, self.columns))

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from importlib.util import find_spec
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
@@ -267,8 +268,8 @@ def delta_options(location: str) -> dict[str, Any]:
 
     Temporary credentials are not refreshed: open the table again before a late commit.
     """
-    if "://" not in location:  # deltalake would expand the tilde of a relative path
-        return {"table_uri": os.path.abspath(location)}
+    if "://" not in location:  # deltalake would expand a tilde; abspath would misread link/..
+        return {"table_uri": str(Path(location).absolute())}
     options = _settings(location) | _temporary_credentials(location)
     if is_azure_account(location) and needs_azure_token(azure_place(location)):
         options["azure_storage_token"] = azure_token()

@@ -5,8 +5,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
-from deltalake import DeltaTable, QueryBuilder
+from deltalake import DeltaTable, QueryBuilder, write_deltalake
 
+import laminar
 from laminar.errors import InputError, OutputError
 from laminar.io.commit.delta.table import DeltaTable as Target
 from laminar.io.output_options import OutputOptions
@@ -194,3 +195,17 @@ def test_a_five_digit_year_in_a_partition_is_refused_before_the_commit(append, l
         append({"day": pa.array([2_932_897], pa.date32())}, partition_by=("day",))
     append({"day": pa.array([2_932_896], pa.date32())}, partition_by=("day",))
     assert str(query(lake, "select day from t")["day"][0]) == "9999-12-31"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["disk/t", "./disk/app/../t/", "app/../t", "{cwd}/app/../t"])
+def test_a_path_names_the_same_table_as_for_the_operating_system(path, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "disk/app").mkdir(parents=True)
+    (tmp_path / "app").symlink_to("disk/app")
+    write_deltalake("disk/t", pa.table({"k": [1]}))
+    write_deltalake("t", pa.table({"k": [100]}))
+    path = path.format(cwd=tmp_path)
+    laminar.sql("select k + 1 k from t", {"t": path}, table=f"delta:{path}", replace_rows=True)
+    assert query("disk/t", "select k from t") == {"k": [2]}
+    assert query("t", "select k from t") == {"k": [100]}

@@ -5,7 +5,6 @@ Its own scan holds whole files in memory and cannot split them, so it is only us
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
@@ -23,6 +22,7 @@ from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import ListType, MapType
 
 from laminar.errors import InputError
+from laminar.io.location import absolute_path
 from laminar.io.nested import is_text
 from laminar.io.read.sources import (
     Deletes,
@@ -294,7 +294,7 @@ def _open(name: str) -> Any:
         table.io = load_file_io(properties, table.location())
         return table
     if (local := local_path(name)) is not None:
-        return StaticTable.from_metadata(os.path.abspath(local))
+        return StaticTable.from_metadata(absolute_path(local))
     location = without_secrets(name).partition("?")[0]
     return StaticTable.from_metadata(location, iceberg_properties(name))
 
