@@ -29,9 +29,9 @@ from laminar.ibis.compiler import Compiler
 from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
 from laminar.ibis.operations.intervals import is_day_count_column
+from laminar.io.location import absolute_path, is_uri
 from laminar.io.nested import is_uuid, leaves, map_fields
 from laminar.query.corrections.algebra.expressions import quoted
-from laminar.storage.cloud.clients import delta_options
 from laminar.support.home_paths import expand_home
 
 
@@ -195,7 +195,8 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         mode, path = kwargs.pop("mode", "error"), expand_home(path).rstrip("/")
         if mode not in ("error", "append", "overwrite", "ignore"):
             raise ConfigError(f"mode must be error, append, overwrite or ignore, got {mode!r}")
-        if mode in ("error", "ignore") and DeltaTable.is_deltatable(**delta_options(path)):
+        place = path if is_uri(path) else absolute_path(path)  # deltalake would expand a tilde
+        if mode in ("error", "ignore") and DeltaTable.is_deltatable(place):
             if mode == "error":
                 raise OutputError(
                     f"the Delta table {path} exists: pass mode='append' or 'overwrite'"
