@@ -98,6 +98,11 @@ def test_a_batch_worker_imports_neither_gossip_nor_consensus():
     assert not unused & set(run.stdout.split())
 
 
+def test_a_gossip_agent_does_not_import_arrow():
+    code = "import sys; from laminar import GossipAgent; print('pyarrow' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
+
+
 @pytest.mark.parametrize("job", CALLS)
 def test_no_interpreter_is_started_in_vain(job, monkeypatch):
     """The arguments with which it was preloaded must be those that the job asks for."""

@@ -7,14 +7,18 @@ network are interchangeable. Failures are :class:`~laminar.errors.StreamError`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, Protocol, TypeAlias, cast
-
-import pyarrow as pa
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from laminar.errors import StreamBrokenError
 from laminar.net.address import parse_addr
+from laminar.support.lazy_exports import LazyModule
 
-SendBuffer: TypeAlias = bytes | bytearray | memoryview | pa.Buffer
+if TYPE_CHECKING:
+    import pyarrow as pa
+else:
+    pa = LazyModule("pyarrow")  # which would double the memory of a process that only gossips
+
+SendBuffer: TypeAlias = "bytes | bytearray | memoryview | pa.Buffer"
 """Anything with the buffer protocol that is not changed while it is being sent."""
 
 BOUNDARY: Final = memoryview(b"")
