@@ -16,6 +16,7 @@ import pytest
 import laminar
 from laminar import flow
 from laminar.io.location import SMALL_INPUT_BYTES, are_small_files
+from laminar.net.tcp import TcpStream
 
 pytestmark = pytest.mark.slow
 
@@ -131,6 +132,10 @@ def test_the_early_check_uses_up_no_iterator(run):
 def test_annotations_resolve_although_their_modules_load_late(function):
     results = typing.get_args(typing.get_type_hints(function)["return"])
     assert {pa.RecordBatchReader, flow.Progress} & set(results)
+
+
+def test_annotations_of_a_stream_resolve_without_arrow():
+    assert "buffers" in typing.get_type_hints(TcpStream.send_vectored)
 
 
 def test_a_submodule_of_a_lazy_package_is_an_attribute():

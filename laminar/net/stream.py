@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, cast
 
 from laminar.errors import StreamBrokenError
 from laminar.net.address import parse_addr
-from laminar.support.lazy_exports import LazyModule
 
 if TYPE_CHECKING:
-    import pyarrow as pa
+    from pyarrow import Buffer
 else:
-    pa = LazyModule("pyarrow")  # which would double the memory of a process that only gossips
+    Buffer = object  # pyarrow would double the memory of a process that only gossips
 
-SendBuffer: TypeAlias = "bytes | bytearray | memoryview | pa.Buffer"
+SendBuffer: TypeAlias = bytes | bytearray | memoryview | Buffer
 """Anything with the buffer protocol that is not changed while it is being sent."""
 
 BOUNDARY: Final = memoryview(b"")
