@@ -268,6 +268,8 @@ def delta_options(location: str) -> dict[str, Any]:
 
     Temporary credentials are not refreshed: open the table again before a late commit.
     """
+    if location.lower().startswith("file://") and "/../" in location:
+        location = unquote(urlsplit(location).path)  # deltalake would remove link/.. from a URI
     if "://" not in location:  # deltalake would expand a tilde; abspath would misread link/..
         return {"table_uri": str(Path(location).absolute())}
     options = _settings(location) | _temporary_credentials(location)

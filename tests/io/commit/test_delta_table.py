@@ -198,7 +198,9 @@ def test_a_five_digit_year_in_a_partition_is_refused_before_the_commit(append, l
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", ["disk/t", "./disk/app/../t/", "app/../t", "{cwd}/app/../t"])
+@pytest.mark.parametrize(
+    "path", ["disk/t", "./disk/app/../t/", "app/../t", "{cwd}/app/../t", "file://{cwd}/app/../t"]
+)
 def test_a_path_names_the_same_table_as_for_the_operating_system(path, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "disk/app").mkdir(parents=True)
