@@ -45,6 +45,13 @@ TOPICS = {
         "inputs.tables": "Delta and Iceberg tables",
         "inputs.files": "Small and large files",
     },
+    Topic("exchange", "Exchanges"): {
+        "exchange.cost": "Cost by batch size",
+        "exchange.variants": "Encryption, text keys and tiny batches",
+        "exchange.size": "Ten times the size",
+        "exchange.watermarks": "Watermarks and barriers",
+        "exchange.latency": "Latency under load",
+    },
     Topic("shuffle", "Shuffles for engines"): {
         "fabric.retained": "Retained output",
         "fabric.stored": "Stored output",

@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks import consensus, data, parquet, release, stream
 from benchmarks.batch import join, shaped_jobs, sql, sql_clusters, sql_tpcds
 from benchmarks.contest import Contest, Contestant, Measure, Sample, log, run_contest
+from benchmarks.exchange import latency, mesh
 from benchmarks.fabric import join as task_join
 from benchmarks.large import share
 from benchmarks.process import PeerMissing, descendants, terminate_all
@@ -28,11 +30,14 @@ from benchmarks.streaming.engines import OURS, Engines, Task
 
 CURRENT = "this code"
 TARGET = 0.97
+LATENCY_TARGET = 1 / 1.1
 LOSS_QUERY = 13
 QUERIES = long.EVENTS | {"unique": 40_000_000, "timer": 40_000_000}
 """The number of events of each; the last two put their rows into event-time order."""
 SHARES = dict(zip(("16gib", "1tib", "8tib"), share.SHAPES, strict=True))
 """One node's share of a large shuffle, per GiB."""
+LONE = {"lone-batch": "A lone batch", "lone-barrier": "A lone barrier"}
+"""The latency of a quiet exchange."""
 DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
 
 
@@ -48,6 +53,8 @@ def contests(part: str, releases: Mapping[str, Path], settings: Settings) -> Ite
         for shape in shaped_jobs.SHAPES:
             shaped = contest(shape.title, "CPU seconds", partial(_shape, settings, shape))
             yield replace(shaped, measures=moved, warm_ups=0)
+    elif part in LONE:
+        yield from _lone_contests(part, releases, settings)
     elif part in SHARES:
         node = partial(_share, settings, SHARES[part])
         yield replace(contest(SHARES[part].title, "CPU seconds", node), warm_ups=0)
@@ -70,14 +77,31 @@ def contests(part: str, releases: Mapping[str, Path], settings: Settings) -> Ite
 
 
 def _contest(
-    releases: Mapping[str, Path], title: str, unit: str, make: Callable[[Path], Contestant]
+    releases: Mapping[str, Path],
+    title: str,
+    unit: str,
+    make: Callable[[Path], Contestant],
+    target: float = TARGET,
 ) -> Contest:
     group = [
         replace(make(code), name=name, ours=name == CURRENT)
         for name, code in {CURRENT: release.PROJECT, **releases}.items()
     ]
-    targets = {(CURRENT, name): TARGET for name in releases}
+    targets = {(CURRENT, name): target for name in releases}
     return Contest(title, unit, not unit.endswith("seconds"), [group], targets)
+
+
+def _lone_contests(
+    part: str, releases: Mapping[str, Path], settings: Settings
+) -> Iterator[Contest]:
+    def contestant(name: str, busy: bool, code: Path) -> Contestant:
+        options = {"barriers": part == "lone-barrier", "inside": release.importing(code)}
+        return Contestant(OURS, partial(latency.quiet_trials, settings, name, busy=busy, **options))
+
+    for name, busy in product((mesh.ASYNC, mesh.BLOCKING), (False, True)):
+        title = f"{LONE[part]}: {name}, {'beside a busy thread' if busy else 'idle'}"
+        make = partial(contestant, name, busy)
+        yield _contest(releases, title, "milliseconds", make, LATENCY_TARGET)
 
 
 def _shape(settings: Settings, shape: shaped_jobs.Shape, code: Path) -> Contestant:
@@ -173,7 +197,7 @@ SIMPLE_PARTS = {
     ),
     "consensus": Part("Replicated log", "writes/s", consensus.writes_of),
 }
-PARTS = ("connection", "shapes", "workers", *SHARES, *SIMPLE_PARTS, *QUERIES)
+PARTS = ("connection", "shapes", "workers", *LONE, *SHARES, *SIMPLE_PARTS, *QUERIES)
 
 
 def arguments() -> argparse.Namespace:

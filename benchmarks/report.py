@@ -32,7 +32,7 @@ def _comparison(comparison: Comparison) -> str:
     line = f"  {comparison.ours} / {comparison.theirs}{measure}: {ratio(verdict, loss='')}"
     if verdict.target is None:
         return line
-    return f"{line} >= {verdict.target:g}: {'met' if verdict.met else 'MISSED'}"
+    return f"{line} >= {verdict.target:.3g}: {'met' if verdict.met else 'MISSED'}"
 
 
 def _ceilings(outcome: Outcome) -> Iterator[str]:

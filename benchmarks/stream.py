@@ -6,7 +6,7 @@ encrypts what they send.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.contest import Contest
@@ -16,6 +16,7 @@ from benchmarks.workload import stream_bytes
 from laminar.testing.certificates import Authority
 
 MIB = 1 << 20
+NODES = ("a", "b")
 TLS = "Laminar, asyncio, TLS"
 STREAM_MIB = {10_000: 2048, 1_000: 1024}
 """How much a trial sends, by rows in a batch."""
@@ -83,11 +84,11 @@ def workload(settings: Settings, rows: int) -> tuple[Callable[[float], float], d
     return lambda seconds: count * size / MIB / seconds, volume
 
 
-def certificates(settings: Settings) -> Path:
-    """A folder with the certificates of the nodes a and b, and of their authority."""
+def certificates(settings: Settings, nodes: Sequence[str] = NODES) -> Path:
+    """A folder with the certificates of the nodes, and of their authority."""
     folder = settings.scratch / "certificates"
     folder.mkdir(parents=True, exist_ok=True)
     authority = Authority(folder)
-    for node in ("a", "b"):
+    for node in nodes:
         authority.certify(node)
     return folder

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -61,7 +61,7 @@ With TLS, Laminar authenticates both ends and uses AES-256; Flight authenticates
 def contests(settings: Settings) -> Iterator[Contest]:
     """Without warm-up trials, because each trial warms up its own connection."""
     seconds = 0.2 if settings.quick else TRIAL_SECONDS
-    tls = {"certificates": str(_certificates(settings))}
+    tls = {"certificates": str(certificates(settings))}
     for title, (workload, busy) in TRANSFERS.items():
         for suffix, security in {"": {}, ", TLS": tls}.items():
             make = partial(_contestant, settings, workload, seconds=seconds, **security)
@@ -146,9 +146,9 @@ def _stream_rate(*, started: float, ended: float, sent: int, received: int) -> f
     return sent * stream_bytes(STREAM_ROWS) / stream.MIB / (ended - started)
 
 
-def _certificates(settings: Settings) -> Path:
-    """Those of two nodes, and one with a host name for Flight's server."""
-    folder = stream.certificates(settings)
+def certificates(settings: Settings, nodes: Sequence[str] = stream.NODES) -> Path:
+    """Those of the nodes, and one with a host name for Flight's server."""
+    folder = stream.certificates(settings, nodes)
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
     name = x509.Name.from_rfc4514_string("CN=localhost")
     certificate = (

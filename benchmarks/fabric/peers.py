@@ -7,13 +7,13 @@ from contextlib import contextmanager
 from functools import partial
 
 from benchmarks.contest import Contest, Contestant, Measure, Sample, Trial
-from benchmarks.fabric.rows import COLLECTIVE, RETAINED
+from benchmarks.fabric.rows import COLLECTIVE, EXCHANGE, RETAINED
 from benchmarks.fabric.star import Star, started
 from benchmarks.process import Child
 from benchmarks.settings import Settings
 
 BASELINE = 8
-TARGETS = {100: 1 / 2, 1000: 1 / 5}
+TARGETS = {100: 1 / 2, 1000: 1 / 2}
 BATCHES, BATCHES_QUICK = 256, 16
 RECEIVING = "receiving, ns per row"
 METHOD = f"""\
@@ -25,6 +25,10 @@ The input is {2 * BATCHES} MiB of rows with eight int64 columns, in batches of 2
 The figures are the user and kernel time of all threads of the measured process, including the
 opening and closing of channels, and keepalives. Row counts and key sums are checked."""
 REMARKS = {
+    EXCHANGE: (
+        "Sending: the node passes each batch to `Exchange.send`, and consumes its own share. "
+        "Receiving: each peer sends frames of the sizes that it got from the node."
+    ),
     COLLECTIVE: (
         "One partition per node. Sending: the node inserts all rows, finishes and reads its own "
         "partition. Receiving: each peer sends frames of the sizes that it got from the node, "
@@ -64,12 +68,18 @@ def _name(peers: int) -> str:
 def trials(settings: Settings, kind: str, peers: int) -> Iterator[Trial]:
     """Each trial sends, and then receives."""
     with started(settings.logs, peers, BATCHES_QUICK if settings.quick else BATCHES) as star:
-        yield partial(_collective if kind == COLLECTIVE else _retained, star)
+        if kind == RETAINED:
+            yield partial(_retained, star)
+        elif kind == EXCHANGE:
+            yield partial(_pushed, star, "send_to_exchange", "receive_from_exchange")
+        else:
+            yield partial(_pushed, star, "send", "receive")
 
 
-def _collective(star: Star) -> Sample:
-    sending = _ns_per_row(star, partial(star.call_both, "send", "receive"))
-    receiving = _ns_per_row(star, partial(star.call_both, "receive", "send"))
+def _pushed(star: Star, send: str, receive: str) -> Sample:
+    """``send`` and ``receive`` are methods of the hub."""
+    sending = _ns_per_row(star, partial(star.call_both, send, "receive"))
+    receiving = _ns_per_row(star, partial(star.call_both, receive, "send"))
     return Sample(sending, {RECEIVING: receiving})
 
 

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from benchmarks.errors import ChildError
 
-COLLECTIVE, RETAINED = "node.shuffle", "retained output"
+EXCHANGE, COLLECTIVE, RETAINED = "exchange", "node.shuffle", "retained output"
 KEY = "id"
 COLUMNS = [KEY, *"abcdefg"]
 BATCH_ROWS = 32_768

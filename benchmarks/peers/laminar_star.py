@@ -162,6 +162,21 @@ class Hub(Side):
             for _, reader in shuffle:
                 self._received.add(reader)
 
+    async def send_to_exchange(self) -> None:
+        self._sent = self._input_tally
+        await self._exchange(self._input)
+
+    async def receive_from_exchange(self) -> None:
+        await self._exchange([])
+
+    async def _exchange(self, batches: Iterable[pa.RecordBatch], stalled: bool = False) -> None:
+        async with (
+            self._node.exchange("rows", self._partitioner, epoch=self._epoch) as exchange,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(_send_all, exchange, batches)
+            await self._consume(exchange, stalled=stalled)
+
     async def write(self) -> str:
         self._sent, peers = self._input_tally, len(self._ids) - 1
         output = await self._node.write_shuffle("rows", self._input, by=KEY, partitions=peers)
@@ -192,17 +207,8 @@ class Hub(Side):
 
     async def start_exchange(self, stalled: bool = False) -> None:
         """Either consume nothing, or send endlessly."""
-
-        async def exchange_rows() -> None:
-            batches = [] if stalled else self._until_resumed(map(numbered, count()))
-            async with (
-                self._node.exchange("rows", self._partitioner, epoch=self._epoch) as exchange,
-                anyio.create_task_group() as tasks,
-            ):
-                tasks.start_soon(_send_all, exchange, batches)
-                await self._consume(exchange, stalled=stalled)
-
-        self._start(exchange_rows)
+        batches = [] if stalled else self._until_resumed(map(numbered, count()))
+        self._start(self._exchange, batches, stalled)
 
 
 class Peers(Side):
@@ -233,7 +239,10 @@ class Peers(Side):
     ) -> None:
         to_hub = SinglePartitioner(HUB)
         async with node.exchange("rows", to_hub, inputs=[HUB], epoch=self._epoch) as exchange:
-            await _send_all(exchange, batches)
+            for batch in batches:
+                await exchange.send(batch)
+                exchange._steps.flush()  # or the batches would be collected into larger frames
+            await exchange.end()
             self._frames[node.id] = await self._consume(exchange, stalled=stalled)
 
     async def write(self) -> str:

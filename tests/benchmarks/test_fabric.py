@@ -5,12 +5,12 @@ import pytest
 from benchmarks.contest import run_contest
 from benchmarks.errors import ChildError
 from benchmarks.fabric import busy, peers, star
-from benchmarks.fabric.rows import COLLECTIVE, RETAINED
+from benchmarks.fabric.rows import COLLECTIVE, EXCHANGE, RETAINED
 from benchmarks.settings import Settings
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("kind", [COLLECTIVE, RETAINED])
+@pytest.mark.parametrize("kind", [EXCHANGE, COLLECTIVE, RETAINED])
 @pytest.mark.slow
 def test_rows_reach_light_peers_and_come_back(kind, tmp_path):
     with peers.trials(Settings(tmp_path, tmp_path, 1, quick=True), kind, 3) as trial:
