@@ -1,4 +1,4 @@
-# docker build --build-arg EXTRAS=objects,kafka --tag laminar:0.7.0 .
+# docker build --build-arg EXTRAS=objects,kafka --tag laminar:0.8.0 .
 # CI has no container engine and does not build this image.
 FROM python:3.13-slim
 

@@ -49,7 +49,7 @@ import sys
 
 from laminar.support.lazy_exports import export_lazily
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 _load = export_lazily(globals())
 _DEPRECATED = {

@@ -39,7 +39,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: node
-          image: laminar:0.7.0
+          image: laminar:0.8.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
