@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple, Protocol, cast, runtime_checkable
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.compaction import columns_to_trim, trim
+from laminar.arrow.compaction import columns_to_trim, trim, with_own_views
 from laminar.arrow.decompression_limit import inflated_bytes
 from laminar.arrow.ipc_limits import UNREADABLE, check_carried
 from laminar.arrow.known_schema import KnownSchema
@@ -107,7 +107,9 @@ def is_pyarrow(data: object) -> bool:
 
 def copied(batch: pa.RecordBatch) -> pa.RecordBatch:
     """The rows of ``batch`` in buffers of their own; dictionaries are shared."""
-    return gather_rows(batch, np.arange(batch.num_rows)) if batch.num_columns else batch
+    if not batch.num_columns:
+        return batch
+    return with_own_views(gather_rows(batch, np.arange(batch.num_rows)))
 
 
 def _reader_of(data: pa.Table | SupportsArrowStream) -> pa.RecordBatchReader:
@@ -184,6 +186,8 @@ class BatchEncoder:
         self._copied_bytes_max = -1
         """The size up to which a batch is encoded without the stream's writer."""
         self._last_size = 0
+        self._always_restarts = False
+        """Arrow omits a dictionary that equals the previous one, and takes -0.0 for 0.0."""
         self._writer: pa.ipc.RecordBatchStreamWriter | None = None
 
     def encode(self, batch: pa.RecordBatch, *, same_schema: bool = False) -> EncodedBatch:
@@ -210,7 +214,7 @@ class BatchEncoder:
                 writer.write_batch(batch)
         finally:
             buffers, size = self._sink.take()
-        self._writer, self._last_size = writer, size
+        self._writer, self._last_size = None if self._always_restarts else writer, size
         largest = size
         if self._compressed:
             largest = max(size, inflated_bytes(b"".join(buffers)))
@@ -232,10 +236,15 @@ class BatchEncoder:
         check_carried(schema)
         self._known = KnownSchema(schema)
         self._untrimmed = columns_to_trim(schema)
+        self._always_restarts = any(any_type(kind, _encodes_floats) for kind in schema.types)
         needs_writer = self._compressed or has_dictionaries(schema)
         copied_bytes_max = min(COPIED_COLUMN_BYTES * len(schema), COPIED_BYTES_MAX)
         self._copied_bytes_max = -1 if needs_writer else copied_bytes_max
         return pa.ipc.new_stream(_file(self._sink, "w"), schema, options=self._options)
+
+
+def _encodes_floats(kind: pa.DataType) -> bool:
+    return isinstance(kind, pa.DictionaryType) and any_type(kind.value_type, pa.types.is_floating)
 
 
 def stream_buffers(batches: list[pa.RecordBatch]) -> tuple[list[bytes | pa.Buffer], int]:

@@ -14,10 +14,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import physical_children
+from laminar.arrow.nested_types import any_type, physical_children
 from laminar.partition.gather import (
     compact,
     gather,
+    gather_rows,
+    has_plain_columns,
     is_loose_view,
     is_plain,
     is_view,
@@ -60,12 +62,29 @@ def unpin(batch: pa.RecordBatch) -> pa.RecordBatch:
 
     A dictionary that a column refers to is shared, not copied.
     """
+    if batch.num_rows and batch.num_columns and has_plain_columns(batch.schema):
+        held = sum(roots_of(batch.to_struct_array().buffers()).values())
+        if held <= PINNED_TIMES_MAX * pa.ipc.get_record_batch_size(batch) + SLACK_BYTES:
+            return batch
+        return gather_rows(batch, np.arange(batch.num_rows))
     for index, field in enumerate(batch.schema):
         column = batch.column(index)
         held = sum(roots_of(column.buffers()).values())
         if held > SLACK_BYTES and held > PINNED_TIMES_MAX * _own_bytes(column) + SLACK_BYTES:
             batch = batch.set_column(index, field, _copied(column))
     return batch
+
+
+def with_own_views(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """Copy the columns that have views, whose values gathering leaves in their source's memory."""
+    for index in _columns_with_views(batch.schema):
+        batch = batch.set_column(index, batch.schema.field(index), _copied(batch.column(index)))
+    return batch
+
+
+@once_per_schema
+def _columns_with_views(schema: pa.Schema) -> tuple[int, ...]:
+    return tuple(index for index, kind in enumerate(schema.types) if any_type(kind, is_view))
 
 
 def roots_of(buffers: Iterable[pa.Buffer | None]) -> dict[int, int]:

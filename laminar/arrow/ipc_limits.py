@@ -25,6 +25,11 @@ def check_carried(schema: pa.Schema) -> None:
             raise SchemaError(f"column {field.name!r} ({field.type}) cannot be sent: {why}")
 
 
+def is_carried(schema: pa.Schema) -> bool:
+    """Whether :func:`check_carried` accepts ``schema``."""
+    return not any(map(_unsupported_reason, schema.types))
+
+
 def _unsupported_reason(kind: Any) -> str:
     """The reason why ``kind`` does not round-trip; empty if it does."""
     if kind.id in UNREADABLE:

@@ -19,14 +19,12 @@ import anyio
 from laminar.errors import ConfigError
 from laminar.support.forks import inherited_error, is_inherited
 from laminar.support.loop_thread import Block, LoopThread
-from laminar.wire.messages import Data
 
 _T = TypeVar("_T")
 _P = ParamSpec("_P")
 
 AHEAD_MAX = 1024
-AHEAD_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum messages, and bytes, that an iterator prefetches."""
+"""Maximum messages that an iterator prefetches."""
 
 
 def checked_timeout(timeout_s: object, default_s: float = math.inf) -> float:
@@ -122,24 +120,19 @@ class BlockingIterator(Generic[_T]):
 
     async def _prefetch(self) -> None:
         """Wait for the next item, then prefetch the items that are already available."""
-        ahead, size = self._ahead, 0
+        ahead = self._ahead
         try:
             ahead.append(await anext(self._source))
-            with anyio.move_on_after(0):  # stop at the first wait; no item is lost
-                while len(ahead) < AHEAD_MAX and size < AHEAD_BYTES_MAX:
-                    taken = await anext(self._source)
-                    ahead.append(taken)
-                    size += _size_of(taken)
+            await self._take_ready()
         except StopAsyncIteration:
             ahead.append(StopIteration())
         except Exception as error:  # noqa: BLE001 - re-raised after earlier items
             ahead.append(error)
 
-
-def _size_of(taken: object) -> int:
-    """The size of a data message in bytes; 0 for any other item."""
-    message = taken[1] if isinstance(taken, tuple) else None
-    return message.batch.nbytes if isinstance(message, Data) else 0
+    async def _take_ready(self) -> None:
+        with anyio.move_on_after(0):  # stop at the first wait; no item is lost
+            while len(self._ahead) < AHEAD_MAX:
+                self._ahead.append(await anext(self._source))
 
 
 @contextmanager

@@ -12,7 +12,7 @@ import pyarrow as pa
 from laminar.blocking.portal import checked_timeout, within
 from laminar.errors import ClosedError
 from laminar.partition.numbered_partitioner import PartitionNumbers
-from laminar.shuffle.partitioned.collector import Rows
+from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.support.forks import is_inherited
 from laminar.support.interrupts import passes_interrupts
@@ -62,6 +62,7 @@ class BlockingShuffle:
         try:
             for due in self._source._collect(data, partition):
                 if due:
+                    self._source._split_steps()
                     self._thread.call(within, limit_s, self._peers, self._source._send_steps)
         except BaseException as error:
             with suppress(ClosedError):  # the node is closed, and the shuffle with it

@@ -27,7 +27,7 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.network_memory import NetworkMemory
-from laminar.shuffle.partitioned.collector import Placing, Rows
+from laminar.shuffle.partitioned.bounded_input import Placing, Rows
 from laminar.shuffle.partitioned.routing import Key
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.messages import Selection

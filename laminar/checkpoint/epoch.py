@@ -81,7 +81,7 @@ class JobEpoch:
         inputs: Iterable[str] | None = None,
         forwards: bool = False,
         aligned: bool = False,
-        keep_order: bool = False,
+        keep_order: bool | None = None,
     ) -> JobExchange:
         """Open an exchange over this epoch's nodes; ``by`` is key columns or a partitioner.
 

@@ -318,7 +318,7 @@ class Source:
             if self._participant.ends_release_watermarks:
                 async with self._turn:
                     for exchange in self._all:
-                        await exchange._exchange._output.release_watermark()
+                        await exchange._exchange._release_watermark()
             self._participant.close_source(self._exchange.name)
             await self._ended.wait()
 

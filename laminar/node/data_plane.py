@@ -16,7 +16,7 @@ from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.exchange.exchange import Exchange
-from laminar.shuffle.partitioned.collector import Placing, Rows
+from laminar.shuffle.partitioned.bounded_input import Placing, Rows
 from laminar.shuffle.partitioned.routing import Key
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver

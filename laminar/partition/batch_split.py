@@ -14,7 +14,6 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from laminar.errors import ConfigError
 from laminar.partition.gather import Positions, gather_parts, gather_rows, has_plain_columns
 from laminar.partition.partitioner import Parts
 from laminar.partition.row_numbers import stable_order
@@ -28,12 +27,6 @@ def split_by_node(
     batch: pa.RecordBatch, destinations: npt.NDArray[np.integer[Any]], nodes: int
 ) -> Parts:
     """The rows of ``batch`` by ``destinations``, an index below ``nodes`` for each row."""
-    least, most = (destinations.min(), destinations.max()) if len(destinations) else (0, 0)
-    if least < 0 or most >= nodes:
-        raise ConfigError(
-            f"the partition function must return node indices 0 to {nodes - 1}, but "
-            f"returned {least} to {most}"
-        )
     ranks = destinations.astype(np.min_scalar_type(nodes), copy=False)
     return split_by_rank(batch, ranks, np.arange(nodes + 1))
 

@@ -68,6 +68,8 @@ class Agreement:
         self._key_types: dict[tuple[int, Column], pa.DataType | None] = {}
         if sends and isinstance(partitioner, HashPartitioner) and len(partitioner.nodes) > 1:
             self._key_types = dict.fromkeys(enumerate(partitioner.columns, 1))
+        self._without_values: tuple[Column, ...] = ()
+        """The key columns whose type in the latest batch is not learned yet."""
         self.check(node, self.own)
 
     def check(self, node: str, theirs: Fingerprint) -> None:
@@ -88,17 +90,26 @@ class Agreement:
 
     def learn(self, batch: pa.RecordBatch) -> bool:
         """Add the key types of ``batch`` to :attr:`own`; return whether that changed it."""
-        before = self.own
+        before, without_values = self.own, []
         for (number, name), known in self._key_types.items():
             column = batch.column(name)
+            if known is not None and column.type == known:
+                continue
             # Without values the type is often a reader's guess, and nulls hash alike in all types.
-            if (known is not None and column.type == known) or column.null_count == len(column):
+            if column.null_count == len(column):
+                without_values.append(name)
                 continue
             found = key_classes(number, column.type, self._hash)
             self.check(self._node, found)
             self.own = dict(islice({**self.own, **found}.items(), _NAMES_MAX))
             self._key_types[number, name] = column.type
+        self._without_values = tuple(without_values)
         return self.own is not before
+
+    def would_learn(self, batch: pa.RecordBatch) -> bool:
+        """Whether :meth:`learn` has work with ``batch``, which has the schema of the latest one."""
+        names = self._without_values
+        return bool(names) and any(batch.column(name).null_count < len(batch) for name in names)
 
 
 def agree(name: str, one: str, other: str) -> bool:

@@ -7,6 +7,7 @@ A row's key hashes to a vnode (:mod:`~laminar.partition.hashing`), a vnode belon
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 from typing import Any, Final
 
 import numpy as np
@@ -45,7 +46,8 @@ class HashPartitioner:
 
     With ``hash="spark"`` or ``hash="iceberg"``, a row's vnode is its bucket in a table of that
     engine with ``vnodes`` buckets. Iceberg takes one key column; a null key goes to vnode 0. With
-    ``keep_order``, the rows for a node keep their order instead of being grouped by vnode.
+    ``keep_order``, the rows for a node keep their order instead of being grouped by vnode. That is
+    faster, and the default in an exchange, but not for :meth:`split`.
 
     Raises :class:`ConfigError` for invalid or conflicting arguments.
     """
@@ -58,7 +60,7 @@ class HashPartitioner:
         *,
         placement: Sequence[int] | npt.NDArray[np.integer[Any]] | None = None,
         hash: HashName = "laminar",  # noqa: A002 - named after --hash
-        keep_order: bool = False,
+        keep_order: bool | None = None,
     ) -> None:
         self.columns = key_columns(columns)
         check_hash(hash, self.columns)
@@ -71,11 +73,23 @@ class HashPartitioner:
             if placement is None
             else _checked_placement(placement, vnodes, len(self.nodes))
         )
+        self._keep_order = keep_order
         if keep_order:
-            self._ranks = self.placement.astype(np.min_scalar_type(len(self.nodes)))
-            self._node_starts = np.arange(len(self.nodes) + 1)
+            self._rank_by_node_alone()
         else:
             self._ranks, self._node_starts = ranks_by_node(self.placement, len(self.nodes))
+
+    def _rank_by_node_alone(self) -> None:
+        self._ranks = self.placement.astype(np.min_scalar_type(len(self.nodes)))
+        self._node_starts = np.arange(len(self.nodes) + 1)
+
+    def _for_exchange(self) -> HashPartitioner:
+        """Grouping by vnode reads a batch once for each vnode, which doubles the cost."""
+        if self._keep_order is not None:
+            return self
+        ordered = copy(self)
+        ordered._rank_by_node_alone()
+        return ordered
 
     def check(self, schema: pa.Schema) -> None:
         """Raise :class:`UnsupportedKeyError` unless batches of ``schema`` can be split."""
@@ -104,8 +118,8 @@ class HashPartitioner:
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The rows of ``batch`` for each node that gets any: ``[(index in nodes, part), …]``.
 
-        In order of node. Within a part rows are in order of vnode, so that it is a few
-        :func:`runs`; rows of one vnode keep their order. Every part has the schema of
+        In order of node. Without ``keep_order``, the rows of a part are in order of vnode;
+        rows of one vnode keep their order. Every part has the schema of
         ``batch``, and retains at most about the memory of ``batch``'s rows.
 
         Raises :class:`UnsupportedKeyError` like :meth:`vnodes`.

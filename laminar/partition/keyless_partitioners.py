@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Literal
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 
 from laminar.errors import ConfigError
@@ -41,12 +42,19 @@ class RoundRobinPartitioner:
         """See :class:`~laminar.partition.partitioner.Partitioner`."""
         if batch.num_rows == 0:
             return []
+        indices = self._indices(batch)
+        if isinstance(indices, int):
+            return [(indices, batch)]
+        return split_by_node(batch, indices, len(self.nodes))
+
+    def _indices(self, batch: pa.RecordBatch) -> int | npt.NDArray[Any]:
+        """The node of all rows of ``batch``, or of each."""
         count, first = len(self.nodes), self.next
         if self.by == "batches":
             self.next = (first + 1) % count
-            return [(first, batch)]
+            return first
         self.next = (first + batch.num_rows) % count
-        return split_by_node(batch, (np.arange(batch.num_rows) + first) % count, count)
+        return (np.arange(batch.num_rows) + first) % count
 
 
 class BroadcastPartitioner:
@@ -99,6 +107,10 @@ class CustomPartitioner:
         """
         if batch.num_rows == 0:
             return []
+        return split_by_node(batch, self._indices(batch), len(self.nodes))
+
+    def _indices(self, batch: pa.RecordBatch) -> npt.NDArray[Any]:
+        """The node of each row of ``batch``."""
         indices = self._function(batch)
         if isinstance(indices, pa.Array | pa.ChunkedArray):
             if indices.null_count:
@@ -110,4 +122,10 @@ class CustomPartitioner:
                 f"the partition function must return {batch.num_rows} integers, one per row, but "
                 f"returned {destinations.dtype} of shape {destinations.shape}"
             )
-        return split_by_node(batch, destinations, len(self.nodes))
+        least, most = destinations.min(), destinations.max()
+        if least < 0 or most >= len(self.nodes):
+            raise ConfigError(
+                f"the partition function must return node indices 0 to {len(self.nodes) - 1}, but "
+                f"returned {least} to {most}"
+            )
+        return destinations

@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
+from threading import Lock
 from typing import Self
 
 import anyio
@@ -112,6 +113,10 @@ class ShuffleSender:
         """Callbacks by channel, invoked when a peer cannot deliver that channel to this node."""
         self._report_loss: Callable[[str, RemoteError], None] = lambda _channel, _error: None
         """Reports a channel of a failed link to its peer, by another path; set by exchanges."""
+        self._step_flushes: dict[str, Callable[[], None]] = {}
+        """Callbacks by channel, which queue the rows that its exchange has collected."""
+        self._collecting = Lock()
+        """Guards those rows and their count in the budget: any thread may add to them."""
         self._rounds = 0
         """The highest round of any ended link; a peer may remember it and reject lower ones."""
         self._peer_states = PeerStates(self.config.peers_max)
@@ -136,6 +141,7 @@ class ShuffleSender:
             return
         failures: dict[str, LaminarError] = {}
         try:
+            self._flush_steps()
             if exc is None:
                 failures = await self._drain()
         finally:  # also when that is cancelled
@@ -288,6 +294,7 @@ class ShuffleSender:
         A peer without an open channel gets it on the default one. All peers are tried; those
         that failed are reported together as :class:`~laminar.errors.FanOutError`.
         """
+        self._flush_steps()
         failures: dict[str, LaminarError] = {}
         async with anyio.create_task_group() as tasks:
             for peer in dict.fromkeys(node_id(peer) for peer in peers):
@@ -315,9 +322,14 @@ class ShuffleSender:
         lost, or :class:`~laminar.errors.FanOutError` for several.
         """
         self._check_open()
+        self._flush_steps()
         failures: dict[str, LaminarError] = {}
         await self._flush(self._links, failures)
         raise_failures("flush", failures)
+
+    def _flush_steps(self) -> None:
+        for flush in list(self._step_flushes.values()):
+            flush()
 
     def is_alive(self, peer: str) -> bool:
         """Whether there is currently a working connection to ``peer``."""
@@ -355,11 +367,11 @@ class ShuffleSender:
 
     def statistics(self) -> SenderStatistics:
         """Return a snapshot of the counters of all peers."""
-        now = anyio.current_time()
+        now, budget = anyio.current_time(), self._budget
         return SenderStatistics(
             peers={link.session.peer: statistics_of(link, now) for link in self._links.values()},
             certificates=self._tls.statistics() if self._tls else None,
-            memory_bytes=self._budget.used_bytes + self._budget.parent_bytes,
+            memory_bytes=budget.used_bytes + budget.collected_bytes + budget.parent_bytes,
         )
 
     # -- links ---------------------------------------------------------------------------

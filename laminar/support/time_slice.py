@@ -47,6 +47,12 @@ class TimeSlice:
             self._clock = _running_clock()
         return self._clock() >= self._ends
 
+    def now(self) -> float:
+        """The time in seconds, which also advances while a task runs."""
+        if self._clock is None:
+            self._clock = _running_clock()
+        return self._clock()
+
     def end(self) -> None:
         """End the slice early, because other tasks have urgent work."""
         self._ends = 0.0

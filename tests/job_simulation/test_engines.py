@@ -18,7 +18,7 @@ BUGS = {
     ),
     "a finished source holds the watermark": (
         Source.__aexit__,
-        "await exchange._exchange._output.release_watermark()",
+        "await exchange._exchange._release_watermark()",
         "pass",
     ),
     "a watermark is not forwarded": (

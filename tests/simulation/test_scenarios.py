@@ -177,7 +177,7 @@ BUGS = {
     ),
     "each channel has the whole send budget": (
         budgets.run_seed,
-        (SendBudget.allowance, " - self.used_bytes", ""),
+        (SendBudget.allowance, "self.free_bytes", "self.shared_bytes"),
         {"memory"},
     ),
     "an ended channel keeps its grant": (

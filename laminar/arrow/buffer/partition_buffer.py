@@ -61,6 +61,9 @@ SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
 BATCH_BYTES: Final = 2 << 20
 """The rows of a partition are concatenated up to this size when they are read."""
 
+UNCOPIED_GRAINS: Final = 16
+"""Copying a larger piece of a partition costs more than its reader spends on one more batch."""
+
 MERGE_BYTES: Final = 32 << 20
 MERGED_SEGMENTS_MIN: Final = 4
 """The fewest new segments that are merged into one, if each has few rows per partition."""
@@ -440,7 +443,8 @@ class PartitionBuffer:
         spilled = joined(
             sized(self._spilled(runs, partition)), self._concatenator, BATCH_BYTES // 8
         )
-        for batches in (spilled, joined(resident, self._concatenator, BATCH_BYTES)):
+        alone_bytes = UNCOPIED_GRAINS * self._concatenator.grain_bytes
+        for batches in (spilled, joined(resident, self._concatenator, BATCH_BYTES, alone_bytes)):
             for batch in batches:
                 self._check_open()  # misuse must fail on small inputs too
                 yield with_schema(batch, self.schema)

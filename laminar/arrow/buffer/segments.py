@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
+from math import inf
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -138,13 +139,16 @@ def sized(batches: Iterable[pa.RecordBatch]) -> Iterator[Piece]:
 
 
 def joined(
-    pieces: Iterable[Piece], concatenator: Concatenator, bytes_max: int
+    pieces: Iterable[Piece], concatenator: Concatenator, bytes_max: int, alone_bytes: float = inf
 ) -> Iterator[pa.RecordBatch]:
-    """Concatenate consecutive batches up to ``bytes_max``; one of a third of it is not copied."""
+    """Concatenate consecutive batches up to ``bytes_max``.
+
+    One of more than a third of that, or more than ``alone_bytes``, is not copied.
+    """
     group: list[pa.RecordBatch] = []
     total = 0
     for batch, own in pieces:
-        size = bytes_max if 3 * own > bytes_max else own
+        size = bytes_max if 3 * own > bytes_max or own > alone_bytes else own
         if group and total + size > bytes_max:
             yield from concatenator.join(group)
             group, total = [], 0

@@ -126,4 +126,4 @@ class Runtime:
         forwards = all(source.outputs[0].name != link.name for source in self._plan.sources)
         # Restored watermarks are those of the sources: rows that a barrier overtook would be late.
         timed = any(branch.event_time for branch in self._plan.source_branches)
-        return epoch.exchange(link.name, by, forwards=forwards, aligned=timed, keep_order=True)
+        return epoch.exchange(link.name, by, forwards=forwards, aligned=timed)

@@ -4,21 +4,31 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
 from threading import Lock
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import pyarrow as pa
 
 from laminar.arrow.codec import size_of
+from laminar.arrow.collector import Collector
+from laminar.arrow.concatenation import UNIFIED_BYTES_MAX, Concatenator
 from laminar.batch.worker.heavy_hitters import HeavyHitters
+from laminar.io.memory_budget import MANY_PARTITIONS
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.plan import Split, runs_of
 from laminar.repartition.protocol import Done, Work
 from laminar.repartition.seeded.partitioner import RandomPartitioner
-from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_rows, local_rows
 from laminar.repartition.worker.router import Router, Routes
 from laminar.support.task_clock import TaskClock
+
+RUN_ROWS: Final = 1024
+"""With this many rows per partition, the fixed cost of a part no longer justifies a copy."""
+
+SHORT_RUN_ROWS: Final = 4
+"""Replaces :data:`RUN_ROWS` with few partitions. Very long values are read in shorter batches."""
 
 ReadSplit: TypeAlias = Callable[..., Iterator[pa.RecordBatch]]
 """Reads one split, or a run of small ones."""
@@ -80,13 +90,13 @@ class ReadThread:
         number: int,
         routes: Routes,
         read_split: ReadSplit,
-        new_collector: Callable[[], Collector],
+        step_bytes: int,
         totals: ReadTotals,
     ) -> None:
         self._number = number
         self._routes = routes
         self._read_split = read_split
-        self._new_collector = new_collector
+        self._step_bytes = step_bytes
         self._totals = totals
 
     def steps(self, read: RunningRead, receivers: Collection[int]) -> Iterator[Step]:
@@ -94,7 +104,7 @@ class ReadThread:
         work = read.work
         router, number = Router(self._routes, work.read, self._number), work.read.number
         delivered = Counter[int]()
-        batches = self._batches(work.splits, read.ahead)
+        batches = self._collected(self._batches(work.splits, read.ahead))
         if isinstance(self._routes.partitioner, RandomPartitioner):
             batches = self._routes.partitioner.with_positions(work, batches)
         for batch in batches:
@@ -111,8 +121,17 @@ class ReadThread:
             yield step
         yield [(to, ReadEnd(number, read.rows, delivered[to])) for to in work.read.to]
 
+    def _collected(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """``batches`` in steps that are large enough for their number of partitions."""
+        partitions = self._routes.partitioner.vnode_count
+        has_many = partitions >= MANY_PARTITIONS
+        step_rows = partitions * (RUN_ROWS if has_many else SHORT_RUN_ROWS)
+        for schema, same in groupby(batches, attrgetter("schema")):
+            # With few partitions, dictionaries stay apart: each part would get all long values.
+            concatenator = Concatenator(schema, UNIFIED_BYTES_MAX if has_many else 0)
+            yield from Collector(concatenator, self._step_bytes).steps(same, step_rows)
+
     def _batches(self, splits: Sequence[Split], ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
-        collector = self._new_collector()
         for run in runs_of(splits):
             remaining = size = float(sum(split.size_bytes for split in run))
             rows = sum(split.rows or 0 for split in run) * all(split.rows for split in run)
@@ -120,9 +139,7 @@ class ReadThread:
                 share = size * batch.num_rows / rows if rows else 0.0
                 remaining -= share
                 self._totals.add(share, batch)
-                ready = collector.add(batch)
-                del batch
-                while ready:
-                    yield ready.pop(0)
+                ready = [batch]
+                del batch  # this frame must not keep the rows while they are sent
+                yield ready.pop()
             self._totals.add(remaining)
-        yield from collector.flush()

@@ -53,7 +53,6 @@ from laminar.repartition.protocol import (
 from laminar.repartition.scheduler import Finish, Forget, Readmit, Recall, TakeCheckpoint
 from laminar.repartition.seeded.sink import ShardSink
 from laminar.repartition.worker.arrivals import Arrivals
-from laminar.repartition.worker.collector import Collector
 from laminar.repartition.worker.cpu_load import CpuLoad
 from laminar.repartition.worker.deliveries import Delivery, ReadEnd, encode_ends
 from laminar.repartition.worker.fabric import Fabric, node_name
@@ -106,7 +105,7 @@ class ShuffleWorker:
                 number,
                 routes,
                 reader.batches,
-                partial(Collector, routes.partitioner.vnode_count, budget.batch_bytes),
+                budget.batch_bytes,
                 self._totals,
             )
             for reader in readers

@@ -12,7 +12,7 @@ from typing import Self
 import anyio
 import pyarrow as pa
 
-from laminar.arrow.codec import ArrowData, batches_to_send
+from laminar.arrow.codec import ArrowData
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -23,7 +23,7 @@ from laminar.errors import (
 )
 from laminar.model import CheckpointBarrier, CheckpointId, NodeId
 from laminar.partition.fingerprint import Agreement, Fingerprint
-from laminar.partition.partitioner import Partitioner, Parts
+from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.aligner import Aligned, BarrierAligner
 from laminar.shuffle.exchange.alignment_stall import AlignmentStall
 from laminar.shuffle.exchange.completeness import Completeness
@@ -33,15 +33,16 @@ from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.exchange.outbound_losses import OutboundLosses
 from laminar.shuffle.exchange.output import ExchangeOutput
 from laminar.shuffle.exchange.roles import Roles
+from laminar.shuffle.exchange.send_calls import SendCalls
+from laminar.shuffle.exchange.steps import Steps
 from laminar.shuffle.inbound.items import Item
 from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
-from laminar.shuffle.outbound.unsent_parts import UnsentParts
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
-from laminar.wire.messages import Barrier, Watermark
+from laminar.wire.messages import Barrier, Idle, Watermark
 
 
 class Exchange:
@@ -101,6 +102,8 @@ class Exchange:
         self._output = ExchangeOutput(
             channel, sender, self._local, partitioner, self._agreement, roles
         )
+        self._steps = Steps(self._output, sender, partitioner, self._agreement, self.fail)
+        sender._step_flushes[channel] = self._steps.flush
         self._stall = AlignmentStall(self._aligner, channel, local, sender.config.stall_warning_s)
         self._completeness = Completeness(channel, local, sender._first_incarnation)
         self._input = ExchangeInput(
@@ -114,6 +117,7 @@ class Exchange:
             announces=receiver.config.schema_change == "announce",
         )
         self._monitor = InputMonitor(sender, receiver, self._inbox, self._output)
+        self._calls = SendCalls(self._steps, self._output, self._monitor, self._check_open)
         refuse_after_fork(self, "exchange")
         if epoch:
             sender._supersede(name, epoch)
@@ -185,6 +189,8 @@ class Exchange:
             del self._sender.closed_by_peer[self.channel]
             del self._sender._loss_callbacks[self.channel]
             del self._sender._reverse_loss_callbacks[self.channel]
+            del self._sender._step_flushes[self.channel]
+            self._steps.pending.take()
             self._monitor.close()
             drop = failure is not None or (self._roles.is_destination and not self._aligner.done)
             one_way = self._roles.unconfirmed(self._completeness.ended, self._output.with_rows)
@@ -205,6 +211,7 @@ class Exchange:
             self._receiver.closed_by_peer(self.channel, closed)
 
     def _closed_by_peer(self, error: ChannelClosedError) -> None:
+        self._steps.channel_failed(NodeId(error.peer))
         self._receiver.closed_by_peer(self.channel, error)
         self._monitor.ignore(NodeId(error.peer))
         self._output.closed_by_peer(error)
@@ -212,6 +219,7 @@ class Exchange:
             self.fail(error)
 
     def _on_loss(self, error: RemoteError, consumed: int) -> None:
+        self._steps.channel_failed(NodeId(error.peer))
         self._losses.add(error, consumed, anyio.current_time())
         self._completeness.reported.add(NodeId(error.peer))
         self._inbox.wake()
@@ -262,64 +270,50 @@ class Exchange:
     async def send(self, data: ArrowData) -> None:
         """Partition ``data`` and send each part to its node.
 
-        Parts with credit are queued immediately, and the rest are awaited concurrently. Raises the
-        errors of :meth:`ShuffleSender.send_to`, and :class:`~laminar.errors.UnsupportedKeyError`.
-        After a schema error, no node gets any of the batch. An empty batch delivers its schema to
+        A lone batch leaves at once. Under load, small batches are copied, and wait up to 3 ms to be
+        partitioned together. A call waits while its nodes have no credit. Raises the errors
+        of :meth:`ShuffleSender.send_to`, and :class:`~laminar.errors.UnsupportedKeyError`. After
+        a schema error, no node gets any of the batch. An empty batch delivers its schema to
         each node that has had no batch from this one.
 
         If some nodes fail, the others get their parts before the error is raised. Its ``unsent``
         maps each failed node to the rows of this call that it is not known to have consumed. Resend
         those, to any node, to complete the call.
         """
-        unsent = self._begin_send()
-        for batch in batches_to_send(data):
-            await self._send_batch(batch, unsent)
-            if self._output.stopped and not self.needs_rows:
-                break
-        self._finish_send(unsent)
+        self._check_open()
+        steps, small = self._steps, None
+        if type(data) is pa.RecordBatch and steps.may_wait():
+            small = steps.small(data)
+        if small is None or not steps.hold(small, None):
+            await self._calls.send(data, small)
 
     @property
     def needs_rows(self) -> bool:
         """False once all consumers have called :meth:`stop_receiving`; then call :meth:`end`."""
         return self._output.needs_rows
 
-    # The steps of send(). The blocking API reads its input between them, off the event loop.
-
-    def _begin_send(self) -> UnsentParts:
-        self._check_open()
-        return UnsentParts(partial(self._sender.progress, channel=self.channel))
-
-    async def _send_batch(
-        self, batch: pa.RecordBatch, unsent: UnsentParts, parts: Parts | None = None
-    ) -> None:
-        self._check_open()
-        try:
-            await self._output.send(batch, unsent, parts)
-        except PartitionerMismatchError as error:
-            self.fail(error)
-            raise
-        for peer in unsent.failures:
-            self._monitor.postpone(peer)
-
-    def _finish_send(self, unsent: UnsentParts) -> None:
-        unsent.raise_failures(f"exchange {self.channel!r}")
-
     async def watermark(self, timestamp: int) -> None:
         """Tell every node that this one will send no row older than ``timestamp``."""
         self._output.is_idle = False
-        await self._output.broadcast(Watermark(timestamp, self.channel))
+        if not (self._steps.may_wait() and self._steps.pending.add_watermark(timestamp)):
+            await self._steps.broadcast(Watermark(timestamp, self.channel))
 
     async def idle(self) -> None:
         """Stop holding back the watermark. Rows are refused until the next :meth:`watermark`."""
         self._output.is_idle = True
-        await self._output.release_watermark()
+        await self._release_watermark()
+
+    async def _release_watermark(self) -> None:
+        await self._steps.broadcast(Idle(self.channel))
 
     async def barrier(self, barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` to every node, after all rows sent so far."""
-        await self._output.broadcast(Barrier(barrier, self.channel))
+        await self._steps.broadcast(Barrier(barrier, self.channel))
 
     async def end(self) -> None:
         """Send end-of-stream to every node."""
+        self._steps.has_ended = True
+        self._steps.flush()
         await self._output.end(partial(self._completeness.summary_for, self._input_incarnation))
 
     async def _wait_consumed(self) -> None:
@@ -399,6 +393,7 @@ class Exchange:
         :class:`~laminar.errors.ConfigError` for the local node or one outside the exchange.
         """
         node = self._roles.check_remote(peer, self.channel)
+        self._steps.flush()
         self._sender.peer_restarted(node, incarnation)
         self._output.readmit(node)
         self._completeness.waived.add(node)
@@ -419,6 +414,7 @@ class Exchange:
         does.
         """
         node = self._roles.check_remote(peer, self.channel)
+        self._steps.flush()
         self._output.dismiss(node)
         self._completeness.waived.add(node)
         self._monitor.ignore(node)
@@ -462,13 +458,8 @@ class Exchange:
             self._check_open()
             if self._inbox.is_stopped and not _drains:
                 raise StopAsyncIteration
-            try:
-                if (event := self._input.next_event()) is not None:
-                    return event
-            except ConfigError as error:  # rows of a stranger
-                if self._aligner.done:
-                    self._closing_error = error
-                raise
+            if (event := self.next_here()) is not None:
+                return event
             if self._losses.deadline < inf:
                 self._check_losses(inf if self._aligner.done else anyio.current_time())
             if self._aligner.done:
@@ -487,4 +478,9 @@ class Exchange:
 
     def next_here(self) -> Aligned | None:
         """Like :meth:`__anext__`, but return ``None`` instead of waiting."""
-        return self._input.next_event()
+        try:
+            return self._input.next_event()
+        except ConfigError as error:  # rows of a stranger
+            if self._aligner.done:
+                self._closing_error = error
+            raise

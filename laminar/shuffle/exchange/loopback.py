@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 import anyio
@@ -12,7 +14,7 @@ from laminar.errors import ChannelClosedError, ChannelEndedError, ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.outbound.waiting import SendStall
 from laminar.support.gil import GIL_MONITOR
-from laminar.wire.messages import ChannelMessage, Data, End
+from laminar.wire.messages import ChannelMessage, Data, End, Watermark
 
 
 class LocalInbox(Protocol):
@@ -60,11 +62,38 @@ class LocalLane:
 
         Raises as :meth:`offer` does, or the first of :attr:`refusals` if the window is full.
         """
+        await self._wait(message.channel, partial(self._hand_over, message))
+
+    def push(self, message: Data | Watermark) -> None:
+        """Queue ``message`` whatever the credit."""
+        self._put(message, size_of(message.batch) if isinstance(message, Data) else 0)
+
+    @property
+    def free_bytes(self) -> int:
+        """What is left of the window; negative if :meth:`push` has overdrawn it."""
+        return self._window_bytes - self._held_bytes
+
+    @property
+    def has_rows(self) -> bool:
+        """Whether any rows are not consumed yet."""
+        return self._held_bytes > 0
+
+    @property
+    def has_control_capacity(self) -> bool:
+        """Whether a barrier, a watermark or the end may be queued now."""
+        return self._held_control < self._control_frames
+
+    async def wait_for_window(self, channel: str) -> None:
+        """Wait until the window is not overdrawn, or the lane closed. Raises as :meth:`send`."""
+        self._wanted_bytes = 0
+        await self._wait(channel, lambda: self._closed or self.free_bytes >= 0)
+
+    async def _wait(self, channel: str, attempt: Callable[[], bool]) -> None:
         self._waiting += 1
         try:
             async with self._turn:
-                stall = SendStall(message.channel, f"{self.node} (this node)", self._stall_s)
-                while not self._hand_over(message):
+                stall = SendStall(channel, f"{self.node} (this node)", self._stall_s)
+                while not attempt():
                     for refusal in self.refusals.values():
                         raise refusal
                     self._capacity_freed = anyio.Event()
@@ -106,22 +135,20 @@ class LocalLane:
             raise ChannelEndedError(
                 f"channel {message.channel!r} was ended; nothing can be sent after End"
             )
-        if isinstance(message, Data):
-            size = size_of(message.batch)
-            if self._held_bytes and self._held_bytes + size > self._window_bytes:
-                self._wanted_bytes = size
-                return False
-            return self._put(message, size)
-        return self._put(message, 0)
+        size = size_of(message.batch) if isinstance(message, Data) else 0
+        if size and self._held_bytes and size > self.free_bytes:
+            self._wanted_bytes = size
+            return False
+        if not (size or self.has_control_capacity):
+            return False
+        self._put(message, size)
+        return True
 
-    def _put(self, message: ChannelMessage, size: int) -> bool:
+    def _put(self, message: ChannelMessage, size: int) -> None:
         if size:
             self._held_bytes += size
-        elif self._held_control < self._control_frames:
-            self._held_control += 1
         else:
-            return False
+            self._held_control += 1
         self._ended = isinstance(message, End)
         self._inbox.put_local(self, message, size)
         GIL_MONITOR.record_transfer(may_shorten=self._may_shorten)
-        return True

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
+from typing import TypeVar
 
 import anyio
 import pyarrow as pa
@@ -25,6 +26,8 @@ from laminar.model import NodeId
 from laminar.net.descriptors import reserve_descriptors
 from laminar.partition.fingerprint import Agreement
 from laminar.partition.partitioner import Partitioner
+from laminar.partition.partitioner import Parts as Split
+from laminar.shuffle.exchange.lanes import Lanes
 from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.fan_out import collect, raise_failures
@@ -32,7 +35,9 @@ from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStrea
 from laminar.shuffle.outbound.unsent_parts import Parts, UnsentParts
 from laminar.shuffle.sender import ShuffleSender
 from laminar.support.time_slice import TimeSlice
-from laminar.wire.messages import ChannelMessage, Data, End, Idle
+from laminar.wire.messages import ChannelMessage, Data, End
+
+_T = TypeVar("_T")
 
 
 class ExchangeOutput:
@@ -69,6 +74,7 @@ class ExchangeOutput:
         self._slice = TimeSlice()
         self._dismissed: set[NodeId] = set()
         """Nodes to which nothing is sent."""
+        self.lanes = Lanes(channel, sender, local, self._nodes, self._dismissed)
         self.stopped: set[NodeId] = set()
         """Destinations that have stopped receiving: they get everything but rows."""
         self._unopened = dict.fromkeys(n for n in self._nodes if n != sender.local_id)
@@ -126,6 +132,16 @@ class ExchangeOutput:
         """Whether any node has neither stopped receiving nor been dismissed."""
         return not self.stopped.issuperset(n for n in self._nodes if n not in self._dismissed)
 
+    @property
+    def owes_schema(self) -> bool:
+        """Whether an empty batch would go to any node."""
+        return bool(self._without_schema)
+
+    @property
+    def accepts_rows(self) -> bool:
+        """Whether rows need no check of their own, and no channel must be opened for them."""
+        return not (self.closed or self._sender.closed or self.is_idle or self._unopened)
+
     def _release(self) -> None:
         for node in self._nodes:
             self._sender.close_channel(node, self.channel, drop=self._drop)
@@ -154,26 +170,43 @@ class ExchangeOutput:
             self._unopened.pop(node, None)
             self._sender.close_channel(node, self.channel)
 
-    async def send(
-        self,
-        batch: pa.RecordBatch,
-        unsent: UnsentParts,
-        split: Sequence[tuple[int, pa.RecordBatch]] | None = None,
-    ) -> None:
-        """Send one batch of a call, whose failures are collected in ``unsent``.
-
-        ``split`` is the partitioner's result, if the caller has it already.
-        """
+    def check_not_idle(self, batch: pa.RecordBatch) -> None:
+        """Raise :class:`~laminar.errors.ConfigError` for the rows of an idle input."""
         if self.is_idle and batch.num_rows:
             raise ConfigError(
                 f"this input of exchange {self.channel!r} is idle, so the watermark could overtake "
                 "its rows: call watermark() first, even with the last timestamp again"
             )
-        split = self._partitioner.split(batch) if split is None else split
-        parts = [(self._nodes[index], part) for index, part in split]
+
+    def by_node(self, split: Split) -> Parts:
+        """A partitioner's result, with the nodes' ids."""
+        return [(self._nodes[index], part) for index, part in split]
+
+    async def send(self, batch: pa.RecordBatch, split: Split, unsent: UnsentParts) -> list[NodeId]:
+        """Send the parts of one batch of a call, and return their nodes.
+
+        The call's failures are collected in ``unsent``.
+        """
+        messages = self._route(batch, split, unsent)
+        remaining = [to for to in messages if to[0] not in unsent.failures]
+        unsent.failures |= await self._send_all(remaining)
+        return [node for node, _ in remaining]
+
+    def push(self, batch: pa.RecordBatch, split: Split, unsent: UnsentParts | None) -> list[NodeId]:
+        """Queue the parts of a step whatever the credit, and return their nodes."""
+        messages = self._route(batch, split, unsent)
+        for node, message in messages:
+            self.lanes.push(node, message)
+        return [node for node, _ in messages]
+
+    def _route(
+        self, batch: pa.RecordBatch, split: Split, unsent: UnsentParts | None
+    ) -> list[tuple[NodeId, Data | SharedData]]:
+        """The message for each node that gets a part of ``batch``."""
+        parts = self.by_node(split)
         if self.stopped:
             parts = [(node, part) for node, part in parts if node not in self.stopped]
-        if unsent.begun:
+        if unsent is not None and unsent.begun:
             parts = self._detached(batch, parts)
         self._schemas.changed(batch.schema)
         if self._without_schema and not parts and not batch.num_rows and batch.num_columns:
@@ -186,9 +219,9 @@ class ExchangeOutput:
             self._without_schema.difference_update(node for node, _ in parts)
         if self._without_rows:
             self._without_rows.difference_update(node for node, part in parts if part.num_rows)
-        unsent.advance(parts)
-        remaining = [to for to in messages if to[0] not in unsent.failures]
-        unsent.failures |= await self._send_all(remaining)
+        if unsent is not None:
+            unsent.advance(parts)
+        return messages
 
     def _detached(self, batch: pa.RecordBatch, parts: Parts) -> Parts:
         """Copy the small parts, which are slices: a call keeps them until they are consumed."""
@@ -197,7 +230,7 @@ class ExchangeOutput:
         copy, rows_min = self._copier.copy, batch.num_rows / PINNED_TIMES_MAX
         return [(node, copy(part) if part.num_rows < rows_min else part) for node, part in parts]
 
-    def _messages(self, schema: pa.Schema, parts: Parts) -> list[tuple[NodeId, Sendable]]:
+    def _messages(self, schema: pa.Schema, parts: Parts) -> list[tuple[NodeId, Data | SharedData]]:
         """The parts of a batch, each as a message for its node."""
         local = self._sender.local_id
         remote = [part for node, part in parts if node != local]
@@ -218,15 +251,17 @@ class ExchangeOutput:
         ]
 
     async def broadcast(self, message: ChannelMessage) -> None:
+        await self._yield_if_due()
         failures = await self._send_all([(node, message) for node in self._nodes])
         raise_failures(f"exchange {self.channel!r}", failures)
 
-    async def release_watermark(self) -> None:
-        """Tell all nodes that this input no longer holds back their watermark."""
-        await self.broadcast(Idle(self.channel))
+    async def _yield_if_due(self) -> None:
+        if self._slice.over():
+            await self._slice.renew()
 
     async def end(self, input_incarnation: Callable[[NodeId], int | None]) -> None:
         """Send the end, with a summary to each node that has an ``input_incarnation``."""
+        await self._yield_if_due()
         failures = await self._send_all([])  # opens the channels
         nodes = [node for node in self._nodes if node not in failures]
         for node in nodes:
@@ -252,11 +287,18 @@ class ExchangeOutput:
 
         Dismissed nodes are skipped and do not count as failures.
         """
-        if self._slice.over():
-            await self._slice.renew()
+        return await self._failures_of(self._try_all, messages)
+
+    async def wait_for_windows(self, nodes: Sequence[NodeId]) -> dict[NodeId, LaminarError]:
+        """Wait until no window of ``nodes`` is overdrawn; return the failures by node."""
+        return await self._failures_of(self.lanes.wait_for_windows, nodes)
+
+    async def _failures_of(
+        self, action: Callable[[_T], Awaitable[dict[NodeId, LaminarError]]], argument: _T
+    ) -> dict[NodeId, LaminarError]:
         self.check_open()
         try:
-            failures = await self._try_all(messages)
+            failures = await action(argument)
         finally:
             if self.closed:  # closed while sending
                 self._release()

@@ -33,6 +33,8 @@ class SendBudget:
         self.used_bytes = self.parent_bytes = 0
         self.shared_bytes = memory.send_bytes // 2
         """While less is used, any channel may fill its window."""
+        self.collected_bytes = 0
+        """The rows that wait for the steps of all exchanges."""
         self._floor_bytes = memory.exclusive_bytes
         self._parent_bytes_max = memory.parent_bytes
         self._parents: dict[int, list[int]] = {}
@@ -40,19 +42,24 @@ class SendBudget:
         self.waiting: dict[ChannelAccount, Callable[[], None]] = {}
         """Wakes the senders that only the budget holds back: their own peer may be silent."""
 
+    @property
+    def free_bytes(self) -> int:
+        """What is left of :attr:`shared_bytes`; negative if more is used."""
+        return self.shared_bytes - self.used_bytes - self.collected_bytes
+
     def allowance(self, own_bytes: int) -> int:
         """How much a channel that has ``own_bytes`` may have in all.
 
         Any channel may take what is free of the first half. Each gets only a small part of the next
         quarter, so that many stalled peers leave something for the healthy ones.
         """
-        free = self.shared_bytes - self.used_bytes
+        free = self.free_bytes
         return max(own_bytes + free, (free + self.shared_bytes // 2) // 64, self._floor_bytes)
 
     def charge(self, size: int) -> None:
         """Count ``size`` more bytes, or fewer. Each release wakes a waiter, if there is room."""
         self.used_bytes += size
-        if self.waiting and size < 0 and self.used_bytes < self.shared_bytes:
+        if self.waiting and size < 0 and self.free_bytes > 0:
             self.waiting.pop(next(iter(self.waiting)))()
 
     def pin(self, parents: Parents) -> bool:

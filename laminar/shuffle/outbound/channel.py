@@ -30,7 +30,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ChannelEndedError, LaminarError
 from laminar.model import NodeId
 from laminar.shuffle.compression.bodies import CompressibleBody
-from laminar.shuffle.outbound.broadcast import Position, SharedPiece
+from laminar.shuffle.outbound.broadcast import Position, SharedData, SharedPiece
 from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget, has_slices
 from laminar.shuffle.outbound.wait_time import Blocked
 from laminar.shuffle.statistics import OutboundChannelStatistics
@@ -38,7 +38,7 @@ from laminar.shuffle.window import SendBuffer, SendWindow
 from laminar.wire import control
 from laminar.wire.channel_name import INTERNAL_CHANNELS
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
-from laminar.wire.messages import Barrier, End, EndSummary, Idle, Watermark
+from laminar.wire.messages import Barrier, Data, End, EndSummary, Idle, Watermark
 
 BATCH_OVERHEAD_BYTES = 128
 """Overhead charged per pending batch, so that empty batches are bounded too."""
@@ -216,16 +216,29 @@ class OutboundChannel:
             return False  # from another library: the driver converts it to record batches
         size, window, budget = size_of(batch), self.window, self._budget
         used = window.retained_bytes + self._pending_bytes
-        if used + size > window.window_bytes or budget.used_bytes + size > budget.shared_bytes:
+        if used + size > window.window_bytes or size > budget.free_bytes:
             alone = not used and size <= min(self._piece_bytes, self._frame_bytes_max(batch))
             if not alone and used + size > self.limit_bytes:
                 return False
+        self._push_pieces(batch, size, vnode)
+        return True
+
+    def _push_pieces(self, batch: pa.RecordBatch, size: int, vnode: int | None = None) -> None:
         if size <= self._piece_bytes:
             self.push_batch(batch, size, vnode)
         else:
             for piece in self.pieces(batch):
                 self.push_batch(*piece, vnode)
-        return True
+
+    def push(self, message: Data | SharedData | Watermark) -> None:
+        """Queue ``message`` without looking for room."""
+        if isinstance(message, Watermark):
+            self.push_message(message)
+        elif isinstance(message, SharedData):
+            for piece in message.pieces:
+                self.push_shared(piece)
+        elif not self.join(message.batch):
+            self._push_pieces(message.batch, size_of(message.batch))
 
     def pieces(self, batch: pa.RecordBatch) -> list[Piece]:
         """``batch`` in slices that fit a frame each. An oversized row fails before any is sent."""

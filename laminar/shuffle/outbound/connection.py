@@ -35,7 +35,7 @@ from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.connector import Connector
 from laminar.shuffle.outbound.progress_budget import ProgressBudget
 from laminar.shuffle.outbound.session import OutboundSession, State
-from laminar.shuffle.outbound.waiting import SendStall, blocked, turn
+from laminar.shuffle.outbound.waiting import SendStall, blocked, turn, waiting_on
 from laminar.shuffle.outbound.writer import Writer
 from laminar.shuffle.peer_events import PeerState
 from laminar.wire.close_frame import RECEIVER_DONE
@@ -131,12 +131,16 @@ class Link:
             self.wake_writer()
         return True
 
+    async def wait_for_window(self, channel: OutboundChannel) -> None:
+        """Wait until what is queued on ``channel`` fits its window; raises the channel's loss."""
+        with waiting_on(channel):
+            await self._queue(channel, lambda: channel.used_bytes <= channel.window.window_bytes)
+
     async def send(self, message: Sendable) -> None:
         """Queue ``message``, waiting for credit in FIFO order."""
         channel = self.session.channel(message.channel)
         lock = self._locks.setdefault(channel, anyio.Lock(fast_acquire=True))
-        channel.waiting += 1
-        try:
+        with waiting_on(channel):
             async with turn(channel, lock):
                 if isinstance(message, Data):
                     await self._send_batch(channel, message)
@@ -146,8 +150,6 @@ class Link:
                         await self._queue(channel, offer)
                 else:
                     await self._queue(channel, partial(self.session.offer, message, in_turn=True))
-        finally:
-            channel.waiting -= 1
 
     async def _queue(self, channel: OutboundChannel, offer: Callable[[], bool]) -> None:
         """Wait until ``offer`` has found room on ``channel``; raises the channel's loss."""

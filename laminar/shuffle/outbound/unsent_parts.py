@@ -27,14 +27,14 @@ class UnsentParts:
     ``progress`` returns the last queued and last consumed frame numbers for a node.
     """
 
-    def __init__(self, progress: Callable[[NodeId], tuple[int, int]]) -> None:
+    def __init__(self, progress: Callable[[NodeId], tuple[float, int]]) -> None:
         self.failures: dict[NodeId, LaminarError] = {}
         """Nodes that failed, and get nothing more in this call."""
         self.begun = False
         """Whether the call has had a batch; with a further one, it keeps their parts."""
         self._progress = progress
         self._current: Parts = []
-        self._kept: dict[NodeId, deque[tuple[int, pa.RecordBatch]]] = {}
+        self._kept: dict[NodeId, deque[tuple[float, pa.RecordBatch]]] = {}
 
     def advance(self, following: Parts) -> None:
         """The call has tried to send the previous batch, and continues with ``following``."""

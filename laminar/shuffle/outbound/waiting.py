@@ -54,3 +54,13 @@ def blocked(channel: OutboundChannel) -> Iterator[None]:
         yield
     finally:
         channel.blocked.end(anyio.current_time())
+
+
+@contextmanager
+def waiting_on(channel: OutboundChannel) -> Iterator[None]:
+    """Count the caller among the senders that later messages on ``channel`` must follow."""
+    channel.waiting += 1
+    try:
+        yield
+    finally:
+        channel.waiting -= 1

@@ -7,9 +7,11 @@ incarnation of each peer that it reaches. Any failure frees what was buffered.
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
+from threading import Lock
 from typing import Final, Self
 
 import anyio
@@ -41,11 +43,10 @@ from laminar.partition.hash_names import HashName
 from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.failure_class import classified
 from laminar.shuffle.offload import advance, clean_up, in_thread, offload
-from laminar.shuffle.partitioned.collector import Collector, Rows
+from laminar.shuffle.partitioned.bounded_input import BoundedInput, Rows
 from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.messages import Data, End
@@ -111,9 +112,11 @@ class PartitionedShuffle:
         self._exchange._output.fails_with_peers = True
         self.name = self._exchange.name
         dictionary_bytes_max = self._exchange._sender.config.max_frame_bytes // 4
-        self._collector = Collector(
+        self._input = BoundedInput(
             self.name, routing, schema, self.pool.memory_limit_bytes, dictionary_bytes_max
         )
+        self._split: deque[tuple[pa.RecordBatch, Parts]] = deque()
+        self._splitting = Lock()
         self._sending = anyio.Lock(fast_acquire=True)
         self._finishing = anyio.Lock(fast_acquire=True)
         self._stall_s = stall_warning_s
@@ -161,31 +164,32 @@ class PartitionedShuffle:
     def _collect(self, data: Rows, partition: PartitionNumbers | None) -> Iterator[bool]:
         """Read ``data``, yielding whether :meth:`_send_steps` is due. Runs in any thread."""
         self._check_inserting()
-        for due in self._collector.add(data, partition):
+        for due in self._input.add(data, partition):
             self._check_inserting()
             yield due
+
+    def _split_steps(self) -> None:
+        """Partition the complete steps, for :meth:`_send_steps`. Runs in any thread."""
+        with self._splitting:
+            while self._input.steps:
+                for batch in self._input.take():
+                    self._split.append((batch, self._routing.partitioner.split(batch)))
 
     async def _send_steps(self) -> None:
         with self._failing():
             async with self._sending:  # steps leave in order, whichever caller made them
-                while self._collector.steps:
-                    await self._send_step()
+                if steps := self._input.steps.copy():
+                    await offload(self._split_steps, sum(map(size_of, steps[0])))
+                elif self._splitting.locked():  # another thread has taken the last step
+                    await in_thread(self._split_steps, self._thread)
+                while self._split:
+                    await self._send_step(*self._split.popleft())
 
-    async def _send_step(self) -> None:
-        def split() -> list[tuple[pa.RecordBatch, Parts]]:
-            return [
-                (collected, self._routing.partitioner.split(collected))
-                for collected in self._collector.take()
-            ]
-
-        exchange = self._exchange
-        for batch, parts in await offload(split, sum(map(size_of, self._collector.steps[0]))):
-            unsent = exchange._begin_send()
-            await exchange._send_batch(batch, unsent, parts)
-            exchange._finish_send(unsent)
-            if not self._schema_sent:  # a node that gets no rows needs it too
-                self._schema_sent = True
-                await exchange.send(empty_batch(batch.schema))
+    async def _send_step(self, batch: pa.RecordBatch, parts: Parts) -> None:
+        await self._exchange._calls.send_parts(batch, parts)
+        if not self._schema_sent:  # a node that gets no rows needs it too
+            self._schema_sent = True
+            await self._exchange._calls.send_parts(empty_batch(batch.schema), [])
 
     async def finish(self) -> None:
         """End this node's input, and wait until all nodes have ended theirs and got its rows.
@@ -205,7 +209,7 @@ class PartitionedShuffle:
         if self._schema is not None and not self._schema_sent:
             await self.insert(empty_batch(self._schema))
         self._ended = True
-        self._collector.flush()
+        self._input.flush()
         await self._send_steps()
         await self._exchange.end()
         with anyio.move_on_after(self._stall_s):
@@ -291,30 +295,24 @@ class PartitionedShuffle:
     # -- receiving -------------------------------------------------------------------------
 
     async def _receive(self) -> None:
+        received: list[pa.RecordBatch] = []
+        size = 0
         try:
-            async for event in self._exchange:
-                if batches := self._available(event):
-                    await in_thread(partial(self._store, batches), self._thread)
+            async for peer, message in self._exchange:
+                if isinstance(message, Data):
+                    received.append(message.batch)
+                    size += size_of(message.batch)
+                elif isinstance(message, End) and peer is not None:
+                    self._unfinished.remove(peer)
+                is_first = self._buffer is None
+                if received and (size >= STEP_BYTES or not self._unfinished or is_first):
+                    await in_thread(partial(self._store, received), self._thread)
+                    received, size = [], 0
         except Exception as error:  # noqa: BLE001 - raised by insert() and finish()
             self._fail(error)
             await self._free()
         finally:
             self._received.set()
-
-    def _available(self, event: Aligned | None) -> list[pa.RecordBatch]:
-        """The rows of ``event`` and of those that wait behind it, up to one step."""
-        batches, size = [], 0
-        while event is not None:
-            peer, message = event
-            if isinstance(message, Data):
-                batches.append(message.batch)
-                size += size_of(message.batch)
-            elif isinstance(message, End) and peer is not None:
-                self._unfinished.remove(peer)
-            # Iteration decompresses in a thread.
-            enough = size >= STEP_BYTES or self._exchange._inbox.needs_prefetch()
-            event = None if enough else self._exchange.next_here()
-        return batches
 
     def _store(self, batches: list[pa.RecordBatch]) -> None:
         if self._buffer is None:
@@ -362,6 +360,7 @@ class PartitionedShuffle:
             self._failure = classified(self._exchange._output.failure or error)
 
     async def _free(self) -> None:
-        self._collector.discard()
+        self._input.discard()
+        self._split.clear()
         if self._buffer is not None:  # in a thread: the pool may be busy spilling
             await clean_up(self._buffer.close, self._thread)

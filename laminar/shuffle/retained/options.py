@@ -16,7 +16,7 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.hashing import VNODES_MAX
 from laminar.partition.range_partitioner import Nulls
-from laminar.shuffle.partitioned.collector import Placing
+from laminar.shuffle.partitioned.bounded_input import Placing
 from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.shuffle.retained.handle import (
     ALL_ROWS,

@@ -14,7 +14,7 @@ from laminar.arrow.buffer.partition_buffer import PartitionBuffer
 from laminar.arrow.codec import empty_batch
 from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.errors import SchemaError
-from laminar.shuffle.partitioned.collector import Collector, Placing, Rows
+from laminar.shuffle.partitioned.bounded_input import BoundedInput, Placing, Rows
 from laminar.shuffle.partitioned.routing import Routing
 from laminar.shuffle.retained.handle import Layout, ShuffleOutput
 from laminar.shuffle.retained.output import Output, run_bytes
@@ -32,7 +32,7 @@ class RowWriter:
         self._routing = routing
         self._schema = schema
         self._hints = hints
-        self._collector = Collector(
+        self._input = BoundedInput(
             output.name,
             routing,
             schema,
@@ -44,7 +44,7 @@ class RowWriter:
 
     def write(self, rows: Rows, partition: Placing | None) -> Iterator[bool]:
         """Add ``rows`` piece by piece. After each piece, yield whether a step was due."""
-        for is_step_due in self._collector.add(rows, partition):
+        for is_step_due in self._input.add(rows, partition):
             self._store_steps()
             yield is_step_due
 
@@ -58,7 +58,7 @@ class RowWriter:
         output = self._output
         if output.buffer is None and self._schema is not None:
             self.write_all(empty_batch(self._schema), None)
-        self._collector.flush()
+        self._input.flush()
         self._store_steps()
         if output.buffer is None:
             raise SchemaError(
@@ -81,13 +81,13 @@ class RowWriter:
         )
 
     def _store_steps(self) -> None:
-        """Move the collector's complete steps into the output's buffer."""
+        """Move the input's complete steps into the output's buffer."""
         self._output.check_open()
-        while self._collector.steps:
-            for batch in self._collector.take():
+        while self._input.steps:
+            for batch in self._input.take():
                 buffer = self._output.buffer or self._open_buffer(batch.schema)
                 if batch.num_rows:
-                    borrowed = not self._collector.may_keep(batch)
+                    borrowed = not self._input.may_keep(batch)
                     buffer._add_rows(*self._routing.incoming(batch), borrowed=borrowed)
                     # A run is complete when another step like this one would not fit. Two
                     # large steps in one run would have to be sorted a second time.

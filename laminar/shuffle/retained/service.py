@@ -24,7 +24,7 @@ from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.shuffle.offload import StoppableSteps, advance, clean_up, in_thread
-from laminar.shuffle.partitioned.collector import Rows
+from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle

@@ -10,7 +10,7 @@ from typing import Final
 from laminar.arrow.buffer.partition_buffer import BufferPool
 from laminar.errors import ConfigError, SpillError
 from laminar.model import node_id
-from laminar.shuffle.partitioned.collector import Rows
+from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.output import Output

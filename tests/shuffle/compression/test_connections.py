@@ -144,6 +144,7 @@ async def test_a_broadcast_is_compressed_once(calls):
         source, *sinks = (node.exchange(partitioner=by, inputs=["a"]) for node in nodes.values())
         for batch in BATCHES[:3]:
             await source.send(batch)
+            await nodes["a"].sender.flush()  # or two batches would share a step
         await source.end()
         for sink in sinks:
             assert [m.batch async for _, m in sink if isinstance(m, Data)] == BATCHES[:3]

@@ -120,10 +120,12 @@ async def test_local_rows_never_touch_a_socket():
         odd = pa.RecordBatch.from_pydict({"row": range(0, 2000, 2)})
         for _ in range(10):
             await exchange.send(odd)  # rows of "a" only
-        own = node.receiver.channel("orders")
-        arrived = own.drain_available()
-        assert arrived == [("a", Data(odd, "orders"))] * 10
         await node.sender.flush()
+        arrived = node.receiver.channel("orders").drain_available()
+        assert {(peer, message.channel) for peer, message in arrived} == {("a", "orders")}
+        assert [row for _, message in arrived for row in rows_of(message.batch)] == rows_of(
+            odd
+        ) * 10
         assert node.receiver.statistics().peers == {}
         assert node.sender.statistics().peers.keys() == {"b"}
         assert node.sender.statistics().peers["b"].bytes_sent == 0
@@ -349,4 +351,4 @@ async def test_local_rows_after_the_end_are_rejected():
         await exchange.end()
         with pytest.raises(ChannelEndedError):
             await exchange.send(numbered(2, 5))
-        assert [rows_of(m.batch) async for _, m in exchange if isinstance(m, Data)] == [[1, 0]]
+        assert [rows_of(m.batch) async for _, m in exchange if isinstance(m, Data)] == [[0, 1]]

@@ -15,6 +15,14 @@ from tests.shuffle.endpoints import BARRIER, SMALL, cluster, summarize
 from tests.wiring import KIB, eventually, limited, numbered, rows_of
 
 
+def by_single_row(event):
+    """The summaries of ``event`` as if each row were a batch: small batches may share a step."""
+    peer, message = event
+    if not isinstance(message, Data):
+        return [event]
+    return [(peer, [row]) for row in rows_of(message.batch)]
+
+
 @pytest.mark.slow
 @limited
 async def test_every_checkpoint_is_a_consistent_cut():
@@ -72,7 +80,7 @@ async def test_rows_held_behind_a_barrier_are_not_consumed():
 
         async def consume():
             async for event in into:
-                got.append(summarize(event))
+                got.extend(by_single_row(event))
 
         async def send_ahead():
             await out["a"].send(numbered(0, 1, 1))
@@ -136,7 +144,7 @@ async def test_local_input_is_aligned_like_a_remote_one():
             await eventually(lambda: sent == ["barrier"])
             await other.barrier(BARRIER)
             await other.end()
-            got = [summarize(event) async for event in own]
+            got = [single async for event in own for single in by_single_row(event)]
         assert got[0] == (None, Barrier(BARRIER, "orders"))
         assert [event for event in got if event[0] == "a"] == [
             *(("a", [n]) for n in range(50)),
@@ -210,7 +218,7 @@ async def test_unexpected_sender_is_reported_once_and_not_awaited():
         into = nodes["c"].exchange(("c",), inputs=["a"])
         for _ in range(3):
             await out["b"].send(numbered(0, 1))
-        await nodes["b"].sender.flush()
+            await nodes["b"].sender.flush()
         await out["a"].send(numbered(1, 1))
         await out["a"].barrier(BARRIER)
         await out["a"].end()
@@ -262,6 +270,6 @@ async def test_a_cancelled_consumer_loses_nothing():
             while len(got) < 101:
                 with anyio.CancelScope() as scope:
                     scope.cancel()
-                    got.append(summarize(await anext(into)))
+                    got.extend(by_single_row(await anext(into)))
                 await checkpoint()
         assert got == [*(("a", [n]) for n in range(100)), ("a", End("orders"))]

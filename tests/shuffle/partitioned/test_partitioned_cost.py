@@ -7,7 +7,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar.shuffle.partitioned import collector
+from laminar.arrow import collector
+from laminar.shuffle.partitioned import bounded_input
 from tests.arrow_memory import retained_bytes
 from tests.shuffle.retained.nodes import member, members
 from tests.wiring import MIB
@@ -74,7 +75,7 @@ def test_waiting_rows_keep_no_parent_alive():
 @pytest.mark.parametrize("limit", [50_000, "1GiB"])
 def test_each_thread_keeps_the_order_of_its_rows(monkeypatch, limit):
     monkeypatch.setattr(collector, "STEP_BYTES_MIN", 1)
-    monkeypatch.setattr(collector, "STEP_BYTES_MAX", 20_000)
+    monkeypatch.setattr(bounded_input, "STEP_BYTES_MAX", 20_000)
     monkeypatch.setattr(collector, "BATCHES_MAX", 3)
 
     def insert(thread):

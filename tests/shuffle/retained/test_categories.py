@@ -8,9 +8,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from laminar.arrow import collector
 from laminar.arrow.buffer import blocks
 from laminar.arrow.buffer.decoding import HeaderCache
-from laminar.shuffle.partitioned import collector
+from laminar.shuffle.partitioned import bounded_input
 from laminar.shuffle.retained import fetcher
 from laminar.shuffle.retained import output as stored_output
 from laminar.shuffle.retained.store import OutputStore
@@ -36,8 +37,8 @@ def nodes():
 @pytest.fixture
 def small_runs(monkeypatch):
     monkeypatch.setattr(collector, "STEP_BYTES_MIN", 1)
-    monkeypatch.setattr(collector, "STEP_BYTES_MAX", 20_000)
-    monkeypatch.setattr(collector, "PIECE_BYTES", 20_000)
+    monkeypatch.setattr(bounded_input, "STEP_BYTES_MAX", 20_000)
+    monkeypatch.setattr(bounded_input, "PIECE_BYTES", 20_000)
     monkeypatch.setattr(stored_output, "RUN_BYTES_MAX", 20_000)
 
 

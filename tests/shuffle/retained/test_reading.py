@@ -15,8 +15,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import laminar
+from laminar.arrow import collector
 from laminar.arrow.buffer import blocks
-from laminar.shuffle.partitioned import collector
+from laminar.shuffle.partitioned import bounded_input
 from laminar.shuffle.retained import output as stored_output
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import GOSSIP, members, table
@@ -61,7 +62,7 @@ def test_any_subset_has_its_rows_by_handle_then_partition_then_writing(monkeypat
     rng = random.Random(seed)
     monkeypatch.setattr(blocks, "BLOCK_BYTES", rng.choice([4000, 1 << 20]))
     monkeypatch.setattr(collector, "STEP_BYTES_MIN", 1)
-    monkeypatch.setattr(collector, "STEP_BYTES_MAX", rng.choice([10_000, 1 << 20]))
+    monkeypatch.setattr(bounded_input, "STEP_BYTES_MAX", rng.choice([10_000, 1 << 20]))
     monkeypatch.setattr(stored_output, "RUN_BYTES_MAX", rng.choice([50_000, 1 << 30]))
     count, written = rng.choice([1, 7, 100, 3000]), {}
     with members("abc", **SETTINGS[seed % 4]) as nodes:

@@ -14,8 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import laminar
+from laminar.arrow import collector
 from laminar.arrow.buffer import blocks
-from laminar.shuffle.partitioned import collector
+from laminar.shuffle.partitioned import bounded_input
 from laminar.shuffle.retained import output as retained_output
 from laminar.shuffle.retained import parts
 from laminar.shuffle.retained.options import ReadOptions
@@ -49,7 +50,7 @@ def without_disk(monkeypatch, tmp_path):
 def with_tiny_sizes(monkeypatch, rng):
     monkeypatch.setattr(blocks, "BLOCK_BYTES", rng.choice([4000, 1 << 20]))
     monkeypatch.setattr(collector, "STEP_BYTES_MIN", 1)
-    monkeypatch.setattr(collector, "STEP_BYTES_MAX", rng.choice([10_000, 1 << 20]))
+    monkeypatch.setattr(bounded_input, "STEP_BYTES_MAX", rng.choice([10_000, 1 << 20]))
     monkeypatch.setattr(retained_output, "RUN_BYTES_MAX", rng.choice([50_000, 1 << 30]))
     monkeypatch.setattr(stored_output, "SHARED_BYTES_MAX", rng.choice([1, 240 << 10]))
     monkeypatch.setattr(upload, "OBJECT_BYTES", rng.choice([5000, 16 << 20]))

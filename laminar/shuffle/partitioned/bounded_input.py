@@ -1,7 +1,4 @@
-"""Collector: gathers the input of a bounded shuffle into steps, which are partitioned at once.
-
-Partitioning has a cost for each peer, partition and column of every call. A step is large enough
-for that to be small beside the cost of its rows, whatever the size of the caller's batches.
+"""The input of a bounded shuffle on one node: checks and tags its batches, and collects steps.
 
 Invariant: steps have each caller's rows in order. Rows that wait for a step are a copy, unless they
 are immutable and keep little other memory alive. Thread-safe.
@@ -26,6 +23,7 @@ from laminar.arrow.codec import (
     is_pyarrow,
     split_rows,
 )
+from laminar.arrow.collector import Collector, wanted_step_bytes
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.fixed_schema import FixedSchema
 from laminar.arrow.pandas_index import without_undeclared_index
@@ -37,21 +35,13 @@ Rows: TypeAlias = ArrowData | Iterable[ArrowData]
 Placing: TypeAlias = "PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]"
 """The partitions of the rows, or a function that returns them for each batch."""
 
-STEP_BYTES_MIN: Final = 1 << 20
 STEP_BYTES_MAX: Final = 64 << 20
 
 PIECE_BYTES: Final = 4 << 20
 """A batch up to this size is never cut, and a step may have it under any memory limit."""
 
-PEER_GRAINS: Final = 48
-PARTITION_GRAINS: Final = 2
-"""What a step should have for each peer and each partition, in ``Concatenator.grain_bytes``."""
 
-BATCHES_MAX: Final = 256
-"""So many waiting batches are concatenated, because tiny ones are mostly overhead."""
-
-
-class Collector:
+class BoundedInput:
     """The input of the shuffle ``name`` on one node. ``schema`` defaults to that of the rows.
 
     A step has ``partition_bytes`` for each partition, if memory allows. ``are_immutable`` promises
@@ -74,15 +64,12 @@ class Collector:
         self._name, self._routing = name, routing
         self._declared = schema
         self._schema = None if schema is None else FixedSchema(schema)
-        self._step_bytes = min(STEP_BYTES_MAX, max(PIECE_BYTES, memory_limit_bytes // 4))
         self._dictionary_bytes_max = dictionary_bytes_max
         self._partition_bytes, self._are_immutable = partition_bytes, are_immutable
         self._lock = Lock()
         self._begun = False
-        self._waiting: list[pa.RecordBatch] = []
-        self._waiting_bytes = self._joined = 0
-        self._dictionaries: dict[int, int] = {}
-        self._concatenator = Concatenator(pa.schema([]))
+        step_bytes_max = min(STEP_BYTES_MAX, max(PIECE_BYTES, memory_limit_bytes // 4))
+        self._collector = Collector(Concatenator(pa.schema([])), step_bytes_max)
 
     def add(self, data: Rows, partition: Placing | None) -> Iterator[bool]:
         """Read ``data``, and yield after each piece whether the caller must take all steps now.
@@ -105,11 +92,12 @@ class Collector:
                 else:
                     tagged = self._tagged(batch, numbers, start)
                 begins = begins or (not self._begun and self._begin(tagged.schema))
-                for piece, piece_bytes in self._cut(tagged):
-                    borrowed.append(self._concatenator.copy(piece) if foreign else piece)
-                    size += piece_bytes + self._new_dictionary_bytes(piece)
+                collector = self._collector
+                for piece in self._cut(tagged):
+                    borrowed.append(collector.concatenator.copy(piece) if foreign else piece)
+                    size += (piece_bytes := collector.measure(piece))
                     # A step is complete when another piece like this one would not fit.
-                    if self._waiting_bytes + size + piece_bytes > self._step_bytes:
+                    if collector.size_bytes + size + piece_bytes > collector.step_bytes:
                         self.flush(borrowed)
                         borrowed, size, begins = [], 0, False
                         yield True
@@ -125,25 +113,22 @@ class Collector:
         """Whether ``batch`` can be held as it is: it is immutable, and no small slice."""
         if not self._are_immutable:
             return False
-        return 3 * batch.get_total_buffer_size() <= 4 * self._concatenator.size_of(batch)
+        return 3 * batch.get_total_buffer_size() <= 4 * self._collector.concatenator.size_of(batch)
 
     def flush(self, last: Iterable[pa.RecordBatch] = ()) -> None:
         """Make the waiting rows, followed by ``last``, a step."""
         with self._lock:
-            if step := [*self._waiting, *last]:
+            if step := [*self._collector.take(), *last]:
                 self.steps.append(step)
-            self._waiting, self._waiting_bytes, self._joined = [], 0, 0
 
     def discard(self) -> None:
         """Drop the waiting rows of a failed shuffle."""
         with self._lock:
-            self._waiting, self._waiting_bytes, self._joined = [], 0, 0
+            self._collector.take()
 
     def take(self) -> list[pa.RecordBatch]:
         """The oldest step, as the partitioner takes it: usually one batch."""
-        step = self.steps.popleft()
-        batches = self._concatenator.join(list(filter(len, step)) or step[:1])
-        return list(map(self._routing.outgoing, batches))
+        return list(map(self._routing.outgoing, self._collector.join(self.steps.popleft())))
 
     def _numbers_of(
         self, batch: pa.RecordBatch, function: Callable[[pa.RecordBatch], PartitionNumbers]
@@ -168,42 +153,28 @@ class Collector:
         with self._lock:
             if self._begun:
                 return False
-            self._concatenator = Concatenator(schema, self._dictionary_bytes_max)
-            routing = self._routing
+            concatenator, routing = Concatenator(schema, self._dictionary_bytes_max), self._routing
             peers = min(len(routing.nodes), routing.count)
-            grains = max(PEER_GRAINS * peers, PARTITION_GRAINS * routing.count)
-            wanted = max(
-                grains * self._concatenator.grain_bytes, routing.count * self._partition_bytes
-            )
-            self._step_bytes = max(STEP_BYTES_MIN, min(self._step_bytes, wanted))
+            wanted = wanted_step_bytes(concatenator, peers, routing.count)
+            wanted = max(wanted, routing.count * self._partition_bytes)
+            self._collector = Collector(concatenator, min(self._collector.step_bytes, wanted))
             self._begun = True
             return True
 
-    def _cut(self, batch: pa.RecordBatch) -> Iterable[tuple[pa.RecordBatch, int]]:
+    def _cut(self, batch: pa.RecordBatch) -> Iterable[pa.RecordBatch]:
         # With a margin, the column of partition numbers does not cause one more, smaller step.
-        bytes_max = max(PIECE_BYTES, self._step_bytes + self._step_bytes // 16)
-        if (size := self._concatenator.size_of(batch)) <= bytes_max:
-            return ((batch, size),)
-        return split_rows(batch, bytes_max, sys.maxsize)
-
-    def _new_dictionary_bytes(self, batch: pa.RecordBatch) -> int:
-        """The size of its dictionaries that the previous batch did not have."""
-        if not self._concatenator.has_dictionaries:
-            return 0
-        known, found = self._dictionaries, self._concatenator.dictionary_buffers(batch)
-        self._dictionaries = found
-        return sum(size for address, size in found.items() if address not in known)
+        step_bytes = self._collector.step_bytes
+        bytes_max = max(PIECE_BYTES, step_bytes + step_bytes // 16)
+        if self._collector.concatenator.size_of(batch) <= bytes_max:
+            return (batch,)
+        return (piece.rows for piece in split_rows(batch, bytes_max, sys.maxsize))
 
     def _keep(self, batches: list[pa.RecordBatch], size: int, *, copied: bool) -> None:
-        join, copy = self._concatenator.join, self._concatenator.copy
+        concatenator = self._collector.concatenator
         batches = list(filter(len, batches))
-        own = batches if copied else list(map(copy, join(batches)))
+        own = batches if copied else list(map(concatenator.copy, concatenator.join(batches)))
         with self._lock:
-            self._waiting += own
-            self._waiting_bytes += size
-            if len(self._waiting) - self._joined >= BATCHES_MAX:
-                self._waiting[self._joined :] = join(self._waiting[self._joined :])
-                self._joined = len(self._waiting)
+            self._collector.add(own, size)
 
 
 def _pieces(
