@@ -1,7 +1,7 @@
 """Split of a record batch by row, into one part for each node.
 
 One stable sort puts the rows in order of their destination, one gather moves them, and each
-node's part is a slice of the result.
+node's part is a slice of the result. With very few destinations, each has its own scan and gather.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from laminar.partition.gather import Positions, gather_parts, gather_rows, has_plain_columns
+from laminar.partition.gather import gather_parts, gather_rows, has_plain_columns
 from laminar.partition.partitioner import Parts
 from laminar.partition.row_numbers import stable_order
 
@@ -39,27 +39,33 @@ def split_by_rank(
     Node ``i`` gets ranks ``node_starts[i]`` to ``node_starts[i + 1]``. Ranks of at most 16
     bits are sorted fastest.
     """
-    size, rows = int(node_starts[-1]), None
-    if size <= _SCANNED_RANKS_MAX:
-        rows = [np.flatnonzero(ranks == rank) for rank in range(size)]
-    counts = np.bincount(ranks, minlength=size) if rows is None else list(map(len, rows))
-    cuts = np.append(0, np.cumsum(counts))[node_starts]
+    size = int(node_starts[-1])
+    is_shared = bool((ranks[1:] >= ranks[:-1]).all()) and _may_be_shared(batch)
+    if size <= _SCANNED_RANKS_MAX and batch.num_columns and not is_shared:
+        return _scanned_parts(batch, ranks, node_starts.tolist())
+    cuts = np.append(0, np.cumsum(np.bincount(ranks, minlength=size)))[node_starts]
     filled = np.flatnonzero(np.diff(cuts))
-    parts = _parts(batch, ranks, [*cuts[filled].tolist(), batch.num_rows], rows)
+    bounds = [*cuts[filled].tolist(), batch.num_rows]
+    parts = _slices(batch, bounds) if is_shared else _sorted_parts(batch, ranks, bounds)
     return list(zip(filled.tolist(), parts, strict=True))
 
 
-def _parts(
-    batch: pa.RecordBatch,
-    ranks: npt.NDArray[Any],
-    cuts: Sequence[int],
-    rows: Sequence[Positions] | None,
+def _scanned_parts(batch: pa.RecordBatch, ranks: npt.NDArray[Any], starts: list[int]) -> Parts:
+    """Each part has its own buffers, so a slow node's part keeps no other rows in memory."""
+    parts = []
+    for node, (first, stop) in enumerate(pairwise(starts)):
+        rows = [(ranks == rank).nonzero()[0] for rank in range(first, stop)]
+        if any(map(len, rows)):
+            positions = rows[0] if len(rows) == 1 else np.concatenate(rows)
+            parts.append((node, gather_rows(batch, positions)))
+    return parts
+
+
+def _sorted_parts(
+    batch: pa.RecordBatch, ranks: npt.NDArray[Any], cuts: Sequence[int]
 ) -> list[pa.RecordBatch]:
-    """``batch`` in order of ``ranks``, cut at ``cuts``; ``rows`` are those of each rank."""
-    in_order = bool((ranks[1:] >= ranks[:-1]).all())
-    if in_order and _may_be_shared(batch):
-        return _slices(batch, cuts)
-    order = stable_order(ranks) if rows is None else np.concatenate(rows)
+    """``batch`` in order of ``ranks``, cut at ``cuts``."""
+    order = stable_order(ranks)
     if has_plain_columns(batch.schema):
         return _slices(gather_rows(batch, order) if batch.num_columns else batch, cuts)
     columns = [gather_parts(column, order, cuts) for column in batch.columns]
