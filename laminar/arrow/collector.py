@@ -14,7 +14,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.arrow.concatenation import Concatenator
+from laminar.arrow.concatenation import Concatenator, new_bytes
 
 STEP_BYTES_MIN: Final = 1 << 20
 
@@ -51,14 +51,23 @@ class Collector:
         """The leading batches that are concatenated already."""
         self._dictionaries: dict[int, int] = {}
 
-    def measure(self, batch: pa.RecordBatch) -> int:
-        """The size of ``batch``, with the dictionaries that the previous one did not have."""
+    def added_bytes(self, batch: pa.RecordBatch) -> int:
+        """The size of ``batch``, with the dictionaries that the last counted one did not have."""
         size = self.concatenator.size_of(batch)
         if not self.concatenator.encoded_columns:
             return size
-        known, found = self._dictionaries, self.concatenator.dictionary_buffers(batch)
-        self._dictionaries = found
-        return size + sum(size for address, size in found.items() if known.get(address) != size)
+        return size + new_bytes(self.concatenator.dictionary_buffers(batch), self._dictionaries)
+
+    def count_dictionaries(self, batch: pa.RecordBatch) -> None:
+        """The dictionaries of ``batch`` are accounted for, so the next one may share them."""
+        if self.concatenator.encoded_columns:
+            self._dictionaries = self.concatenator.dictionary_buffers(batch)
+
+    def measure(self, batch: pa.RecordBatch) -> int:
+        """The :meth:`added_bytes` of a batch that will certainly be added."""
+        size = self.added_bytes(batch)
+        self.count_dictionaries(batch)
+        return size
 
     def add(self, batches: Iterable[pa.RecordBatch], size: int) -> None:
         """Hold ``batches`` of ``size`` bytes together, whose memory must not change."""

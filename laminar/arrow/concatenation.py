@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Set
+from collections.abc import Hashable, Iterator, Mapping, Set
 from functools import cached_property
 from typing import Any, Final
 
@@ -130,6 +130,11 @@ class Concatenator:
                 size += sum(array.get_total_buffer_size() for array in (first, *others))
         worthwhile = 16 * sum(size_of(batch) + self.grain_bytes for batch in batches)
         return self._unifies and size <= min(self._unified_bytes_max, worthwhile)
+
+
+def new_bytes(buffers: Mapping[int, int], known: Mapping[int, int]) -> int:
+    """The size of the ``buffers`` that are not ``known``; both have sizes by address."""
+    return sum(size for address, size in buffers.items() if known.get(address) != size)
 
 
 def _is_flat(kind: pa.DataType) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import pyarrow as pa
 
-from laminar.arrow.codec import ArrowData, size_of
+from laminar.arrow.codec import ArrowData
 from laminar.blocking.portal import AHEAD_MAX, BlockingIterator, blocking, checked_timeout, within
 from laminar.errors import ChannelEndedError, ClosedError, RemoteError, UnknownPeerError
 from laminar.model import CheckpointBarrier
@@ -56,7 +56,7 @@ class BlockingExchange(BlockingIterator[Aligned]):
                 return
             self._ahead.append(event)
             if isinstance(message := event[1], Data):
-                size += size_of(message.batch)
+                size += message.batch.get_total_buffer_size()
 
     def __enter__(self) -> Self:
         result_of(Call(self._thread, self._exchange.__aenter__, undo=Exchange.aclose))

@@ -89,6 +89,7 @@ class PendingRows:
             self.size_bytes += size
             self._budget.collected_bytes += size
             self._collectors[call].add([own], size)
+            layout.collector.count_dictionaries(own)
             return self.size_bytes
 
     def _has_room(self, size: int) -> bool:

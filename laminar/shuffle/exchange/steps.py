@@ -25,7 +25,14 @@ from typing import Final
 import anyio
 import pyarrow as pa
 
-from laminar.arrow.codec import ArrowData, batches_to_send, overhead_bytes, size_of, split_rows
+from laminar.arrow.codec import (
+    ArrowData,
+    batches_to_send,
+    empty_batch,
+    overhead_bytes,
+    size_of,
+    split_rows,
+)
 from laminar.arrow.collector import Collector, wanted_step_bytes
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.ipc_limits import is_carried
@@ -123,7 +130,8 @@ class Steps:
         if layout is None or not layout.schema.matches(batch.schema):
             config, copies = self._sender.config, self._splitter.copies
             tagged = self._splitter.tag(batch.slice(0, 0))
-            concatenator = Concatenator(tagged.schema, config.max_frame_bytes // 4)
+            # A unified dictionary would go to every node that gets any row of the step.
+            concatenator = Concatenator(tagged.schema, unified_bytes_max=0)
             step_bytes = min(
                 wanted_step_bytes(concatenator, self._nodes // copies),
                 config.window_bytes
@@ -133,7 +141,8 @@ class Steps:
                 self._sender._budget.shared_bytes // 2,
             )
             batch_bytes_max = min(step_bytes, config.window_bytes) // 2
-            if not is_carried(batch.schema) or overhead_bytes(batch) > config.max_frame_bytes // 4:
+            schema_bytes = overhead_bytes(empty_batch(batch.schema))
+            if not is_carried(batch.schema) or schema_bytes > config.max_frame_bytes // 4:
                 batch_bytes_max = -1  # only a call that has rows for another node may fail
             collector = Collector(concatenator, step_bytes)
             layout = self._layout = Layout(KnownSchema(batch.schema), collector, batch_bytes_max)
@@ -145,7 +154,7 @@ class Steps:
         if layout is None or not layout.schema.matches(batch.schema):
             return None
         collector = layout.collector
-        size = collector.measure(batch)
+        size = collector.added_bytes(batch)
         if size > layout.batch_bytes_max or self._agreement.would_learn(batch):
             return None
         if not batch.num_rows and self._output.owes_schema:
@@ -220,6 +229,8 @@ class Steps:
             await self._complete_step(small, unsent, call)
         else:
             await self._send_alone(batch, small, unsent)
+        if small is not None and not unsent.failures:
+            await self._wait_for_budget(small.layout.collector.step_bytes)
         self._quiet_at = self._slice.now() + LINGER_S + PART_S * len(self._last_nodes)
 
     async def _complete_step(self, last: SmallBatch, unsent: UnsentParts, call: Call) -> None:
@@ -233,6 +244,22 @@ class Steps:
             unsent.failures |= await self._output.wait_for_windows([node for node, _ in parts])
         self._reopen()
         await self._let_writers_run(unsent)
+
+    async def _wait_for_budget(self, step_bytes: int) -> None:
+        """With many peers, wait for room for a full step, which costs no more than a short one.
+
+        If the budget stops draining, give up after about the time that sending a step takes.
+        """
+        budget, period_s = self._sender._budget, PART_S * len(self._last_nodes)
+        if period_s <= LINGER_S:
+            return
+        least, deadline = inf, inf
+        while budget.used_bytes + step_bytes > budget.shared_bytes and not self._output.closed:
+            if budget.used_bytes < least:
+                least, deadline = budget.used_bytes, self._slice.now() + period_s
+            elif self._slice.now() >= deadline:
+                return
+            await anyio.sleep(LINGER_S)
 
     async def _let_writers_run(self, unsent: UnsentParts) -> None:
         """Yield after a step, not before it, so that its rows are sent from the CPU's cache."""
@@ -252,6 +279,7 @@ class Steps:
         if splitter.has_steps and batch.num_columns and not unsent.failures:
             self.flush()  # another call may have collected rows meanwhile, with another schema
             self._checked = self._layout_of(batch)
+            self._checked.collector.count_dictionaries(batch)
             self._reopen()
 
     async def send_parts(self, batch: pa.RecordBatch, parts: Parts, unsent: UnsentParts) -> None:

@@ -43,6 +43,7 @@ from laminar.partition.hash_names import HashName
 from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner, Parts
 from laminar.partition.range_partitioner import Nulls
+from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.failure_class import classified
 from laminar.shuffle.offload import advance, clean_up, in_thread, offload
@@ -298,12 +299,10 @@ class PartitionedShuffle:
         received: list[pa.RecordBatch] = []
         size = 0
         try:
-            async for peer, message in self._exchange:
-                if isinstance(message, Data):
-                    received.append(message.batch)
-                    size += size_of(message.batch)
-                elif isinstance(message, End) and peer is not None:
-                    self._unfinished.remove(peer)
+            async for event in self._exchange:
+                batches = self._available(event)
+                received += batches
+                size += sum(batch.get_total_buffer_size() for batch in batches)
                 is_first = self._buffer is None
                 if received and (size >= STEP_BYTES or not self._unfinished or is_first):
                     await in_thread(partial(self._store, received), self._thread)
@@ -313,6 +312,21 @@ class PartitionedShuffle:
             await self._free()
         finally:
             self._received.set()
+
+    def _available(self, event: Aligned | None) -> list[pa.RecordBatch]:
+        """The rows of ``event`` and of those that wait behind it, up to one step."""
+        batches, size = [], 0
+        while event is not None:
+            peer, message = event
+            if isinstance(message, Data):
+                batches.append(message.batch)
+                size += size_of(message.batch)
+            elif isinstance(message, End) and peer is not None:
+                self._unfinished.remove(peer)
+            # Iteration decompresses in a thread.
+            enough = size >= STEP_BYTES or self._exchange._inbox.needs_prefetch()
+            event = None if enough else self._exchange.next_here()
+        return batches
 
     def _store(self, batches: list[pa.RecordBatch]) -> None:
         if self._buffer is None:

@@ -54,6 +54,7 @@ class Fabric:
         self.events = {node: [] for node in partitioner.nodes}
         """Each node's messages and errors, with their times of arrival."""
         self.consumers, self.stalled = {}, set()
+        self.consuming_s = 0.0
         self.tasks = self.sender = self.exchange = None
 
     async def run_consumer(self, node, *, task_status=anyio.TASK_STATUS_IGNORED):
@@ -69,6 +70,8 @@ class Fabric:
                 self.events[node].append((anyio.current_time(), message))
                 self.cluster.notify()
                 await self.cluster.until(lambda: node not in self.stalled)
+                if self.consuming_s:
+                    await anyio.sleep(self.consuming_s)
         except LaminarError as error:
             self.events[node].append((anyio.current_time(), error))
 

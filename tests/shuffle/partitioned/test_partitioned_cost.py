@@ -94,3 +94,17 @@ def test_each_thread_keeps_the_order_of_its_rows(monkeypatch, limit):
         shuffle.finish()
         for thread, reader in shuffle:
             assert reader.read_all() == pa.table({"n": np.arange(counts[thread])})
+
+
+def test_received_dictionaries_do_not_pile_up_outside_the_memory_limit():
+    def batch(number):
+        values = pa.array([bytes([number]) * MIB])
+        return pa.record_batch({"k": [number], "d": pa.DictionaryArray.from_arrays([0], values)})
+
+    how = {"by": "k", "nodes": ["a"], "partitions": 1, "memory_limit": "4MiB"}
+    with member("a") as node, node.shuffle("s", **how) as shuffle, retained_bytes() as retained:
+        for number in range(100):
+            shuffle.insert(batch(number))
+        assert retained() < 40 * MIB
+        shuffle.finish()
+        assert shuffle.partition_rows == {0: 100}
