@@ -14,14 +14,14 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.arrow.concatenation import Concatenator, new_bytes
+from laminar.arrow.concatenation import Concatenator
 
 STEP_BYTES_MIN: Final = 1 << 20
 
-CACHED_BYTES: Final = 4 << 20
+CACHED_BYTES: Final = 8 << 20
 """A step of this size stays in the CPU's cache until it is sent."""
 
-PEER_BYTES: Final = 896 << 10
+PEER_BYTES: Final = 1792 << 10
 """With few peers, what a step has for each: even a part above the mean then fits one frame."""
 
 PEER_GRAINS: Final = 48
@@ -56,7 +56,8 @@ class Collector:
         size = self.concatenator.size_of(batch)
         if not self.concatenator.encoded_columns:
             return size
-        return size + new_bytes(self.concatenator.dictionary_buffers(batch), self._dictionaries)
+        known, found = self._dictionaries, self.concatenator.dictionary_buffers(batch)
+        return size + sum(size for address, size in found.items() if known.get(address) != size)
 
     def count_dictionaries(self, batch: pa.RecordBatch) -> None:
         """The dictionaries of ``batch`` are accounted for, so the next one may share them."""

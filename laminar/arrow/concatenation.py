@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator, Mapping, Set
+from collections.abc import Hashable, Iterator, Set
 from functools import cached_property
 from typing import Any, Final
 
@@ -38,7 +38,7 @@ class Concatenator:
         self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
         self._unifies = all(_may_be_unified(kinds[n]) for n in self.encoded_columns)
         self._unified_bytes_max = min(unified_bytes_max, UNIFIED_BYTES_MAX)
-        self._is_flat = bool(kinds) and not self.encoded_columns and all(map(_is_flat, kinds))
+        self._is_flat = bool(kinds) and all(map(_is_copied_by_concat, kinds))
 
     @property
     def has_dictionaries(self) -> bool:
@@ -132,13 +132,11 @@ class Concatenator:
         return self._unifies and size <= min(self._unified_bytes_max, worthwhile)
 
 
-def new_bytes(buffers: Mapping[int, int], known: Mapping[int, int]) -> int:
-    """The size of the ``buffers`` that are not ``known``; both have sizes by address."""
-    return sum(size for address, size in buffers.items() if known.get(address) != size)
-
-
-def _is_flat(kind: pa.DataType) -> bool:
-    return not (pat.is_nested(kind) or isinstance(kind, pa.BaseExtensionType) or is_view(kind))
+def _is_copied_by_concat(kind: pa.DataType) -> bool:
+    if pat.is_list(kind) or pat.is_large_list(kind) or pat.is_fixed_size_list(kind):
+        kind = kind.field(0).type
+    is_special = isinstance(kind, pa.BaseExtensionType) or is_view(kind) or pat.is_dictionary(kind)
+    return not (kind.num_fields or pat.is_nested(kind) or is_special)
 
 
 def _may_be_unified(kind: Any) -> bool:

@@ -116,7 +116,7 @@ class ShuffleConfig:
     """Maximum unconsumed barriers, watermarks and ends per channel."""
 
     target_frame_bytes: int = 1 * MIB
-    """Batches larger than this are split by rows, smaller ones coalesced up to it."""
+    """Large batches are split by rows into frames of this size, and small ones coalesced."""
 
     max_frame_bytes: int = 64 * MIB
     """Maximum size of a data frame, sent or received."""
@@ -286,6 +286,12 @@ class ShuffleConfig:
     def piece_bytes(self) -> int:
         """Size above which a batch is split: schema and dictionaries need room in a frame too."""
         return min(self.target_frame_bytes, max(1, self.max_frame_bytes // 2))
+
+    @property
+    def _unsplit_bytes_max(self) -> int:
+        """Two frames would cost more than they let others interleave, if the window has room."""
+        limit = min(2 * self.target_frame_bytes, self.max_frame_bytes // 2, self.window_bytes // 4)
+        return max(self.piece_bytes, limit)
 
 
 @checks_arguments()

@@ -8,17 +8,13 @@ from typing import Protocol
 
 import anyio
 
-from laminar.arrow.codec import has_dictionaries, size_of
-from laminar.arrow.concatenation import Concatenator, new_bytes
+from laminar.arrow.codec import size_of
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, ChannelEndedError, ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.outbound.waiting import SendStall
 from laminar.support.gil import GIL_MONITOR
-from laminar.support.schema_cache import once_per_schema
 from laminar.wire.messages import ChannelMessage, Data, End, Watermark
-
-_concatenator_of = once_per_schema(Concatenator)
 
 
 class LocalInbox(Protocol):
@@ -46,7 +42,6 @@ class LocalLane:
         self._may_shorten = config.shorten_switch_interval
         self._held_bytes = 0
         self._held_control = 0
-        self._dictionaries: dict[int, int] = {}
         self._waiting = 0
         self._wanted_bytes = 0
         """The size of the last batch that did not fit the window."""
@@ -71,17 +66,7 @@ class LocalLane:
 
     def push(self, message: Data | Watermark) -> None:
         """Queue ``message`` whatever the credit."""
-        self._put(message, *self._measure(message))
-
-    def _measure(self, message: ChannelMessage) -> tuple[int, dict[int, int]]:
-        """Its size and its dictionaries. As on the wire, those count when they change."""
-        if not isinstance(message, Data):
-            return 0, self._dictionaries
-        batch = message.batch
-        if not has_dictionaries(batch.schema):
-            return size_of(batch), self._dictionaries
-        found = _concatenator_of(batch.schema).dictionary_buffers(batch)
-        return size_of(batch) + new_bytes(found, self._dictionaries), found
+        self._put(message, size_of(message.batch) if isinstance(message, Data) else 0)
 
     @property
     def free_bytes(self) -> int:
@@ -150,17 +135,16 @@ class LocalLane:
             raise ChannelEndedError(
                 f"channel {message.channel!r} was ended; nothing can be sent after End"
             )
-        size, dictionaries = self._measure(message)
+        size = size_of(message.batch) if isinstance(message, Data) else 0
         if size and self._held_bytes and size > self.free_bytes:
             self._wanted_bytes = size
             return False
         if not (size or self.has_control_capacity):
             return False
-        self._put(message, size, dictionaries)
+        self._put(message, size)
         return True
 
-    def _put(self, message: ChannelMessage, size: int, dictionaries: dict[int, int]) -> None:
-        self._dictionaries = dictionaries
+    def _put(self, message: ChannelMessage, size: int) -> None:
         if size:
             self._held_bytes += size
         else:

@@ -56,7 +56,7 @@ PART_S: Final = 0.0001
 paused by itself."""
 
 PEERS_PER_WINDOW: Final = 32
-"""A step has at most half a window, or one window for so many peers."""
+"""A step has at most one window, or one for every so many peers."""
 
 _new_small = tuple.__new__
 """Constructs a named tuple in half the time of calling its class."""
@@ -128,15 +128,13 @@ class Steps:
     def _layout_of(self, batch: pa.RecordBatch) -> Layout:
         layout = self._layout
         if layout is None or not layout.schema.matches(batch.schema):
-            config, copies = self._sender.config, self._splitter.copies
+            config, peers = self._sender.config, self._nodes // self._splitter.copies
             tagged = self._splitter.tag(batch.slice(0, 0))
             # A unified dictionary would go to every node that gets any row of the step.
             concatenator = Concatenator(tagged.schema, unified_bytes_max=0)
             step_bytes = min(
-                wanted_step_bytes(concatenator, self._nodes // copies),
-                config.window_bytes
-                * max(PEERS_PER_WINDOW // 2, self._nodes // copies)
-                // PEERS_PER_WINDOW,
+                wanted_step_bytes(concatenator, peers),
+                config.window_bytes * max(PEERS_PER_WINDOW, peers) // PEERS_PER_WINDOW,
                 config.max_frame_bytes // 2,
                 self._sender._budget.shared_bytes // 2,
             )

@@ -242,6 +242,9 @@ class OutboundChannel:
 
     def pieces(self, batch: pa.RecordBatch) -> list[Piece]:
         """``batch`` in slices that fit a frame each. An oversized row fails before any is sent."""
+        size = size_of(batch)
+        if size <= self._config._unsplit_bytes_max and not has_dictionaries(batch.schema):
+            return [Piece(batch, size)]
         return list(split_rows(batch, self._piece_bytes, self._config.max_frame_bytes))
 
     def offer_shared(self, pieces: Sequence[SharedPiece]) -> bool:

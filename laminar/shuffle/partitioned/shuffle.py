@@ -24,7 +24,7 @@ from laminar.arrow.buffer.partition_buffer import (
     SpillFolders,
     check_no_spill_dir,
 )
-from laminar.arrow.codec import empty_batch, size_of
+from laminar.arrow.codec import empty_batch, has_dictionaries, size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
 from laminar.config.sizes import parse_size
@@ -187,6 +187,9 @@ class PartitionedShuffle:
                     await self._send_step(*self._split.popleft())
 
     async def _send_step(self, batch: pa.RecordBatch, parts: Parts) -> None:
+        if self._thread.borrowed_tokens and has_dictionaries(batch.schema):
+            async with self._thread:  # no window counts local dictionaries, so wait for the buffer
+                pass
         await self._exchange._calls.send_parts(batch, parts)
         if not self._schema_sent:  # a node that gets no rows needs it too
             self._schema_sent = True

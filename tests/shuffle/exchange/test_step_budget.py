@@ -81,3 +81,31 @@ async def test_slices_of_a_large_view_column_share_steps(simulation):
         await fabric.finish()
         assert fabric.all_rows() == list(range(400))
         assert len(fabric.batches(PEERS[0])) <= 3
+
+
+@simulated
+async def test_large_shared_dictionaries_do_not_fill_the_local_window(simulation):
+    batches = [with_own_dictionary(number, 2 * MIB) for number in range(2)]
+    async with fabric_of(simulation, SinglePartitioner("a"), window_bytes=MIB) as fabric:
+        fabric.stalled.add("a")
+        for batch in batches * 10:
+            await fabric.exchange.send(batch)
+        fabric.resume()
+        await fabric.finish()
+        assert fabric.rows("a") == list(range(8)) * 10
+
+
+@pytest.mark.parametrize(("has_dictionary", "frames"), [(False, 1), (True, 2)])
+@simulated
+async def test_a_batch_of_two_frames_stays_whole_unless_it_has_a_dictionary(
+    simulation, has_dictionary, frames
+):
+    limits = {"window_bytes": MIB, "target_frame_bytes": 64 * KIB, "max_frame_bytes": 256 * KIB}
+    batch = keyed(0, 7000)
+    if has_dictionary:
+        codes, values = pa.array([0] * len(batch), pa.int8()), pa.array([bytes(160 * KIB)])
+        batch = batch.append_column("text", pa.DictionaryArray.from_arrays(codes, values))
+    async with fabric_of(simulation, SinglePartitioner("b"), **limits) as fabric:
+        await fabric.exchange.send(batch)
+        await fabric.finish()
+        assert (len(fabric.batches("b")), fabric.rows("b")) == (frames, list(range(7000)))
