@@ -50,7 +50,7 @@ BUGS = {
             "transaction.checkpoint < checkpoint",
             "NONE < transaction.checkpoint < checkpoint",
         ),
-        33,
+        63,
     ),
 }
 """Each with a seed that finds it."""
