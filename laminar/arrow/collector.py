@@ -57,7 +57,7 @@ class Collector:
         if not self.concatenator.encoded_columns:
             return size
         known, found = self._dictionaries, self.concatenator.dictionary_buffers(batch)
-        return size + sum(size for address, size in found.items() if known.get(address) != size)
+        return size + sum(own for address, own in found.items() if known.get(address) != own)
 
     def count_dictionaries(self, batch: pa.RecordBatch) -> None:
         """The dictionaries of ``batch`` are accounted for, so the next one may share them."""

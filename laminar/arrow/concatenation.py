@@ -38,7 +38,7 @@ class Concatenator:
         self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
         self._unifies = all(_may_be_unified(kinds[n]) for n in self.encoded_columns)
         self._unified_bytes_max = min(unified_bytes_max, UNIFIED_BYTES_MAX)
-        self._is_flat = bool(kinds) and all(map(_is_copied_by_concat, kinds))
+        self._concat_copies = bool(kinds) and all(map(_is_copied_by_concat, kinds))
 
     @property
     def has_dictionaries(self) -> bool:
@@ -59,7 +59,7 @@ class Concatenator:
 
     def copy(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """The rows of ``batch`` in buffers of their own; dictionaries are shared."""
-        if not self._is_flat or not batch.num_rows:
+        if not self._concat_copies or not batch.num_rows:
             return copied(batch)
         return concat([batch, batch.slice(0, 0)])  # faster than gathering; one alone may be shared
 
