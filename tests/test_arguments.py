@@ -11,6 +11,7 @@ import subprocess
 import sys
 import traceback
 import types
+from collections import UserList
 from contextlib import redirect_stdout
 from functools import partial
 from inspect import Parameter
@@ -25,14 +26,14 @@ import pytest
 
 import laminar
 from laminar import flow
+from laminar.batch.output.resume_checks import OPTIONS
 from laminar.batch.request.options import WriteOptions
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.cli.main import main
 from laminar.config import KubernetesConfig
-from laminar.config.arguments import checks_arguments
-from laminar.config.flag_names import reword_for_python
 from laminar.context.runner import JobRunner
 from laminar.flow import kafka
+from laminar.support.option_names import spell
 
 pytestmark = pytest.mark.fresh_processes  # the guard would not see a fork of the shared process
 
@@ -227,9 +228,9 @@ ENTRY_POINTS = entry_points()
 def wrong_values(parameter):
     annotation = parameter.annotation
     kinds = set(re.findall(r"\w+", getattr(annotation, "__forward_arg__", annotation)))
-    if "bool" in kinds:  # every value has a truth value
-        return []
     values = [object()]
+    if kinds <= {"bool", "None"}:
+        values.append("false")
     is_size = kinds >= {"int", "str"} and re.search("_bytes|memory", parameter.name)
     if is_size or kinds <= {"int", "float", "Duration", "None"} or kinds & CHOICES:
         values.append("several")
@@ -318,19 +319,24 @@ def test_an_unknown_keyword_gets_advice(name, keyword, advice):
 @pytest.mark.parametrize(
     ("name", "changes", "message"),
     [
-        ("laminar.run_shuffle", {"sort_by": None}, "sort_by must be text or a list"),
+        ("laminar.run_shuffle", {"overwrite": "false"}, "overwrite must be True or False"),
+        ("laminar.run_shuffle", {"encryption": None}, "encryption must be True or False"),
         ("laminar.run_shuffle", {"sort_by": [1]}, "sort_by must be text or a list"),
         ("laminar.sql", {"where": {"t": 1}}, "where must be text or a mapping"),
         ("laminar.run_shuffle", {"data": {"k": [1]}}, r"pyarrow.table\(columns\)"),
         ("laminar.run_shuffle", {"data": [{"k": 1}]}, r"from_pylist\(rows\)"),
         ("laminar.map_batches", {"data": {"k": [1]}}, r"pyarrow.table\(columns\)"),
         ("laminar.sql", {"inputs": {"t": {"k": [1]}}}, r"input 't' .* pyarrow.table\(columns\)"),
-        ("laminar.sql", {"inputs": {"k": [1]}}, r"input 'k' .* pyarrow.table\(columns\)"),
+        ("laminar.sql", {"inputs": {"k": [1]}}, r"inputs must be .* pyarrow.table\(columns\)"),
         ("laminar.sql", {"memory_limit_bytes": "1MiB"}, "^`memory_limit_bytes` must be at least"),
-        ("laminar.sql", {"inputs": ROWS.to_pandas()}, "inputs must map names to data"),
+        ("laminar.sql", {"inputs": ROWS.to_pandas()}, "inputs must be a mapping.* name each input"),
         ("laminar.run_shuffle", {"by": ()}, "one or more columns; `seed`"),
         ("flow.run", {"store": None}, "^store must be"),
-        ("laminar.CsvOptions", {"types": {"k": pa.int32()}}, "^`CsvOptions.types` takes the names"),
+        (
+            "laminar.CsvOptions",
+            {"types": {"k": pa.int32()}},
+            r"^types must be a mapping \(each text",
+        ),
         ("laminar.CsvOptions", {"skip_lines": -1}, "^`CsvOptions.skip_lines` must be"),
     ],
 )
@@ -340,20 +346,7 @@ def test_a_common_mistake_is_explained(name, changes, message, started):
     assert not started
 
 
-def test_text_that_looks_like_false_gets_a_warning():
-    with pytest.warns(DeprecationWarning, match="skip_changes='no' .* counts as true"):
-        assert flow.folder("in", skip_changes="no").skip_changes
-
-
-def test_a_sequence_needs_no_iterator():
-    class Columns:
-        def __getitem__(self, index):
-            return ["k"][index]
-
-    assert flow.files("in.parquet", columns=Columns()).columns == ("k",)
-
-
-def test_flags_in_the_text_of_the_user_are_not_reworded():
+def test_flags_in_the_text_of_the_user_stay():
     with pytest.raises(laminar.QueryError, match="a --by"):
         call("laminar.sql", query='select "a --by" from t', out=None, explain=True)
 
@@ -363,22 +356,13 @@ def test_an_unknown_table_points_to_the_inputs():
         call("laminar.sql", query="select * from u", out=None, explain=True)
 
 
-def test_the_error_of_a_callback_is_not_blamed_on_an_argument():
-    @checks_arguments()
-    def run(callback, size_bytes: "int"):
-        callback()
-
-    with pytest.raises(TypeError, match="has no len"):
-        run(lambda: len(1), 1e9)
-
-
 def test_a_stream_without_a_sink_says_so():
     with pytest.raises(laminar.ConfigError, match=r"without a sink.*\.write\(sink\)"):
         flow.run(stream())
 
 
 def test_a_dataset_of_hugging_face_shows_its_conversion(monkeypatch):
-    datasets = types.SimpleNamespace(Dataset=type("Dataset", (list,), {}))
+    datasets = types.SimpleNamespace(Dataset=type("Dataset", (UserList,), {}))
     monkeypatch.setitem(sys.modules, "datasets", datasets)
     with pytest.raises(TypeError, match=re.escape('dataset.with_format("arrow")[:]')):
         call("laminar.run_shuffle", data=datasets.Dataset([{"k": 1}]))
@@ -388,17 +372,14 @@ def test_a_dataset_of_hugging_face_shows_its_conversion(monkeypatch):
     ("name", "changes"),
     [
         ("flow.parquet", {"file_bytes": 1e9, "partition_by": np.array(["k"])}),
-        ("flow.files", {"folder_types": [("day", "date")], "json_types": (), "columns": {"k"}}),
+        ("flow.files", {"columns": {"k"}}),
+        ("flow.parquet", {"partition_by": None}),
         ("flow.Stream.map", {"function": partial(identity)}),
-        ("flow.Stream.key_by", {"columns": 0}),
         ("flow.KeyedStream.fold", {"state": {"n": "int64"}, "min_delay": np.timedelta64(0, "s")}),
-        ("flow.KeyedStream.top", {"n": 2.0, "ties": None}),
+        ("flow.KeyedStream.top", {"n": np.int8(2), "ties": None}),
         ("laminar.NodeConfig", {"state_file": Path("state"), "seeds": ["127.0.0.1:1"]}),
         ("laminar.ShuffleConfig", {"window_bytes": np.int64(1 << 24), "allow_unauthenticated": 0}),
-        (
-            "laminar.run_shuffle",
-            {"dry_run": "yes", "data": {"in.parquet": 1}, "on_progress": False},
-        ),
+        ("laminar.run_shuffle", {"dry_run": np.True_, "sort_by": None, "resume": None}),
         ("laminar.run_shuffle", {"dry_run": 1, "spill_dir": Path("spill"), "staging": ""}),
     ],
 )
@@ -433,20 +414,18 @@ def test_a_command_names_the_flag_and_its_job_file_the_argument(capsys):
     assert "`input_format` must be" in capsys.readouterr().err
 
 
-def test_each_reworded_flag_becomes_a_name_that_exists():
-    known = {each.name for each in parameters(laminar.run_shuffle)} | {"inputs"}
-    known |= {f"CsvOptions.{each.name}" for each in parameters(laminar.CsvOptions)}
-    flags = set(re.findall(r"(?<!\w)--[a-z-]+", shuffle_help()))
-    error = laminar.ConfigError(" ".join(sorted(flags)))
-    reword_for_python(error, "laminar")
-    assert set(re.findall(r"`([\w.]+)", str(error))) <= known
-    assert set(re.findall(r"--[a-z-]+", str(error))) == {
-        "--dry-run",
-        "--help",
-        "--json",
-        "--quiet",
-        "--tls-only",
-    }
+def spelled_flags():
+    sources = [path.read_text() for path in Path(laminar.__file__).parent.rglob("*.py")]
+    return {*re.findall(r"spell\([\"'](--[a-z-]+)", "".join(sources))}
+
+
+def test_each_option_in_a_message_is_a_flag_and_an_argument():
+    arguments = {each.name for each in parameters(laminar.run_shuffle)} | {"inputs"}
+    arguments |= {f"CsvOptions.{each.name}" for each in parameters(laminar.CsvOptions)}
+    flags = spelled_flags() | {key.split()[0] for key in OPTIONS if key.startswith("--")}
+    assert len(flags) > 40
+    assert {re.match(r"`([\w.]+)", spell(flag))[1] for flag in flags} <= arguments
+    assert flags <= set(re.findall(r"(?<!\w)--[a-z-]+", shuffle_help()))
 
 
 def shuffle_help():
@@ -457,10 +436,3 @@ def shuffle_help():
     ):
         main(["shuffle", "--help"])
     return text.getvalue()
-
-
-@pytest.mark.parametrize("text", ["a--out", "in/--out", "'--out'", "--outside", "--out/file"])
-def test_a_name_that_resembles_a_flag_is_kept(text):
-    error = laminar.InputError(f"cannot read {text}")
-    reword_for_python(error, "laminar")
-    assert str(error) == f"cannot read {text}"

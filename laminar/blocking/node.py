@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, Unpack
 
 import pyarrow as pa
 
-from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.blocking.exchange import BlockingExchange
 from laminar.blocking.portal import BlockingIterator, blocking, checked_timeout, follow, within
 from laminar.blocking.retained import BlockingShuffleReader
@@ -23,13 +22,12 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ClosedError
 from laminar.model import NodeId, node_id
 from laminar.node.config import NodeConfig
+from laminar.node.data_plane import PARTITIONER_REMEDY
 from laminar.node.node import Node
-from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
-from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.exchange.exchange import Exchange
-from laminar.shuffle.partitioned.bounded_input import Placing, Rows
-from laminar.shuffle.partitioned.routing import Key
+from laminar.shuffle.keywords import OutputKeywords, ShuffleKeywords, WriteKeywords, takes_keywords
+from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
@@ -125,12 +123,14 @@ class BlockingNode:
         with follow(self._thread, self._source.watch_members(), timeout_s) as members:
             yield members
 
+    @checks_arguments()
     def ready(self, min_members: int = 1, *, timeout_s: float | None = None) -> list[NodeId]:
         """Wait until enough members are reachable; see :meth:`Node.ready`."""
         limit_s = math.inf if timeout_s is None else timeout_s
         awaited = f"{min_members} reachable members"
         return self._thread.call(within, limit_s, awaited, self._source.ready, min_members)
 
+    @checks_arguments(partitioner=PARTITIONER_REMEDY)
     def exchange(
         self,
         name: str,
@@ -150,82 +150,36 @@ class BlockingNode:
         exchange = result_of(Call(self._thread, make, undo=Exchange.aclose))
         return BlockingExchange(self._thread, exchange, limit_s)
 
+    @takes_keywords(ShuffleKeywords)
     def shuffle(
         self,
         name: str,
         *,
-        by: Key | None = None,
         nodes: Sequence[str],
-        partitions: int | None = None,
-        boundaries: pa.RecordBatch | pa.Table | None = None,
-        nulls: Nulls = "at_end",
-        broadcast: bool = False,
-        gather: str | None = None,
-        schema: pa.Schema | None = None,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        hash: HashName = "laminar",  # noqa: A002
         epoch: int = 0,
         timeout_s: float | None = None,
+        **options: Unpack[ShuffleKeywords],
     ) -> BlockingShuffle:
         """A partitioned shuffle that spills; see :meth:`Node.shuffle`.
 
         ``timeout_s`` is the default for its ``insert`` and ``finish``.
         """
         limit_s = checked_timeout(timeout_s)
-        make = partial(
-            self._source.shuffle,
-            name,
-            by=by if by is None or isinstance(by, str | int | Mapping) else list(by),
-            nodes=_listed(nodes),
-            partitions=partitions,
-            boundaries=boundaries,
-            nulls=nulls,
-            broadcast=broadcast,
-            gather=gather,
-            schema=schema,
-            memory_limit=memory_limit,
-            spill_dir=spill_dir,
-            hash=hash,
-            epoch=epoch,
-        )
+        if isinstance(by := options.get("by"), Iterator):
+            options["by"] = list(by)  # the user's iterator runs in the calling thread
+        make = partial(self._source.shuffle, name, nodes=_listed(nodes), epoch=epoch, **options)
         shuffle = result_of(Call(self._thread, make, undo=_close_unentered))
         return BlockingShuffle(self._thread, shuffle, limit_s)
 
+    @takes_keywords(WriteKeywords)
     @passes_interrupts
     def write_shuffle(
-        self,
-        name: str,
-        rows: Rows,
-        *,
-        by: Key | None = None,
-        partitions: int | None = None,
-        partition: Placing | None = None,
-        boundaries: pa.RecordBatch | pa.Table | None = None,
-        nulls: Nulls = "at_end",
-        hash: HashName = "laminar",  # noqa: A002
-        schema: pa.Schema | None = None,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        owner: str | None = None,
-        store: StorePath | None = None,
+        self, name: str, rows: Rows, **options: Unpack[WriteKeywords]
     ) -> ShuffleOutput:
         """Keep a task's output, working in the calling thread; see :meth:`Node.write_shuffle`."""
-        options = WriteOptions(
-            by,
-            partitions,
-            partition,
-            boundaries,
-            nulls,
-            hash,
-            schema,
-            memory_limit,
-            spill_dir,
-            owner,
-            store,
-        )
-        return self._retained.write_blocking(name, rows, options)
+        return self._retained.write_blocking(name, rows, WriteOptions(**options))
 
+    @checks_arguments()
     def read_shuffle(
         self,
         outputs: ShuffleOutput | Iterable[ShuffleOutput],
@@ -246,47 +200,29 @@ class BlockingNode:
             self._thread, partial(self._retained.prepare_read, options), timeout_s
         )
 
+    @takes_keywords(OutputKeywords)
     def merge_outputs(
         self,
         outputs: Iterable[ShuffleOutput],
         *,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        owner: str | None = None,
-        store: StorePath | None = None,
         timeout_s: float | None = None,
+        **options: Unpack[OutputKeywords],
     ) -> ShuffleOutput:
         """Combine outputs into one; see :meth:`Node.merge_outputs`."""
         sources = as_handle_list(outputs)  # the user's iterator runs in the calling thread
-        merge = partial(
-            self._source.merge_outputs,
-            sources,
-            memory_limit=memory_limit,
-            spill_dir=spill_dir,
-            owner=owner,
-            store=store,
-        )
+        merge = partial(self._source.merge_outputs, sources, **options)
         return self._new_output(merge, timeout_s, "the outputs to merge")
 
+    @takes_keywords(OutputKeywords)
     def copy_output(
         self,
         output: ShuffleOutput,
         *,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        owner: str | None = None,
-        store: StorePath | None = None,
         timeout_s: float | None = None,
+        **options: Unpack[OutputKeywords],
     ) -> ShuffleOutput:
         """Copy ``output`` to this node or to a store; see :meth:`Node.copy_output`."""
-        copy = partial(
-            self._source.copy_output,
-            output,
-            memory_limit=memory_limit,
-            spill_dir=spill_dir,
-            owner=owner,
-            store=store,
-        )
+        copy = partial(self._source.copy_output, output, **options)
         return self._new_output(copy, timeout_s, "the output to copy")
 
     def _new_output(
@@ -295,6 +231,7 @@ class BlockingNode:
         timed = partial(within, checked_timeout(timeout_s), awaited, write)
         return result_of(Call(self._thread, timed, undo=self._source.drop_output))
 
+    @checks_arguments()
     def drop_outputs(
         self, outputs: ShuffleOutput | Iterable[ShuffleOutput], *, store: StorePath | None = None
     ) -> None:
@@ -307,6 +244,7 @@ class BlockingNode:
     drop_output = blocking(Node.drop_output)
     statistics = blocking(Node.statistics)
 
+    @checks_arguments()
     def call(
         self, function: Callable[[Node], Awaitable[_T]], *, timeout_s: float | None = None
     ) -> _T:
@@ -316,6 +254,7 @@ class BlockingNode:
         limit_s = checked_timeout(timeout_s)
         return self._thread.call(within, limit_s, "its function", function, self._source)
 
+    @checks_arguments()
     def flush(self, *, timeout_s: float | None = None) -> None:
         """Wait until the peers have received what was sent; see :meth:`ShuffleSender.flush`."""
         awaited = "its peers to receive the rows"

@@ -9,26 +9,22 @@ from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from functools import cache, lru_cache
 from threading import Event
-from typing import Final
+from typing import Final, Unpack
 from weakref import WeakKeyDictionary
 
 import pyarrow as pa
 
 from laminar.arrow.buffer.decoding import HeaderCache
-from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.arrow.concatenation import Concatenator
 from laminar.blocking.portal import checked_timeout
 from laminar.blocking.retained import BlockingShuffleReader, Scans
 from laminar.config import ShuffleConfig
 from laminar.config.arguments import checks_arguments
-from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.model import NodeId
-from laminar.partition.hash_names import HashName
-from laminar.partition.range_partitioner import Nulls
+from laminar.shuffle.keywords import RowKeywords, takes_keywords
 from laminar.shuffle.network_memory import NetworkMemory
-from laminar.shuffle.partitioned.bounded_input import Placing, Rows
-from laminar.shuffle.partitioned.routing import Key
+from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
 from laminar.shuffle.retained.messages import Selection
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
@@ -58,22 +54,10 @@ THREAD_POOLS_MAX: Final = 4
 """The idle download threads of so many stores are kept."""
 
 
-@checks_arguments()
+@takes_keywords(RowKeywords)
 @passes_interrupts
 def write_shuffle(
-    name: str,
-    rows: Rows,
-    *,
-    store: StorePath,
-    by: Key | None = None,
-    partitions: int | None = None,
-    partition: Placing | None = None,
-    boundaries: pa.RecordBatch | pa.Table | None = None,
-    nulls: Nulls = "at_end",
-    hash: HashName = "laminar",  # noqa: A002
-    schema: pa.Schema | None = None,
-    memory_limit: int | str | BufferPool = "1GiB",
-    spill_dir: SpillFolders = None,
+    name: str, rows: Rows, *, store: StorePath, **options: Unpack[RowKeywords]
 ) -> ShuffleOutput:
     """Partition one task's ``rows``, write them to ``store``, and return their handle.
 
@@ -82,12 +66,8 @@ def write_shuffle(
     :meth:`Node.write_shuffle`. Raises :class:`~laminar.errors.StoreError` if the store still fails
     after retries.
     """
-    memory_limit = size_bytes(memory_limit, "memory_limit")
-    options = WriteOptions(
-        by, partitions, partition, boundaries, nulls, hash, schema, memory_limit, spill_dir
-    )
-    options = options._replace(store=checked_store(store))
-    return write_blocking(_outputs_of(os.getpid()), name, rows, options)
+    write_options = WriteOptions(store=checked_store(store), **options)
+    return write_blocking(_outputs_of(os.getpid()), name, rows, write_options)
 
 
 @checks_arguments()
@@ -110,6 +90,7 @@ def read_shuffle(
     return BlockingShuffleReader._of(_StoredScans(options, checked_timeout(timeout_s)))
 
 
+@checks_arguments()
 @passes_interrupts
 def drop_shuffle(name: str, *, store: StorePath) -> None:
     """Delete the outputs of that ``name`` in ``store``, even of killed writers. Idempotent."""

@@ -27,8 +27,8 @@ from laminar.cli.options import (
 )
 from laminar.cli.options import map as map_options
 from laminar.cli.streams import open_closed, print_error, settle
-from laminar.config.flag_names import keeps_flags
 from laminar.errors import ConfigError
+from laminar.support.option_names import spelling
 from laminar.support.redaction import without_secrets
 
 EXIT_USAGE: Final = 2
@@ -97,10 +97,10 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
+@spelling(as_flags=True)
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line; returns the exit code."""
     open_closed()
-    token = keeps_flags.set(True)
     try:
         arguments = build_parser().parse_args(argv)
         command = import_module(f"laminar.cli.commands.{arguments.command}")
@@ -114,5 +114,4 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     finally:
-        keeps_flags.reset(token)
         settle()

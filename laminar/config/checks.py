@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 
 from laminar.errors import ConfigError
 from laminar.support.deprecation import deprecated
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -79,10 +79,10 @@ def check_positive(config: DataclassInstance) -> None:
 
 
 def expand_paths(config: DataclassInstance, *names: str) -> None:
-    """Expand ``~`` in the settings ``names``, which are paths or None."""
+    """Make the settings ``names``, which are paths or None, absolute."""
     for name in names:
-        if str(path := getattr(config, name)).startswith("~"):
-            object.__setattr__(config, name, expand_home(path))
+        if path := getattr(config, name):
+            object.__setattr__(config, name, user_path(path))
 
 
 def check_boolean(config: DataclassInstance, name: str) -> None:

@@ -13,7 +13,12 @@ _SIZE: Final = re.compile(r"(\d{1,30}(?:\.\d+)?)\s*([kmgt]?)(i?)(b?)")
 _POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 
 
-def parse_size(size: int | str, argument: str = "") -> int:
+def is_size(name: str) -> bool:
+    """Whether the argument or setting ``name`` is a number of bytes."""
+    return "_bytes" in name or name == "memory_limit"
+
+
+def parse_size(size: float | str, argument: str = "") -> int:
     """``512MiB``, ``1GiB``, ``2g`` or plain bytes, as bytes; ``MB`` and ``GB`` are decimal.
 
     Raises :class:`~laminar.errors.ConfigError` for anything else, which names the ``argument``.

@@ -15,9 +15,9 @@ import pyarrow as pa
 
 from laminar.batch.request.spec import NamedInput
 from laminar.errors import ConfigError
-from laminar.io.location import is_uri
 from laminar.query.table_names import may_read
 from laminar.query.views import Views
+from laminar.support.paths import is_uri
 
 
 @dataclass(frozen=True, slots=True)

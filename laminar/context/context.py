@@ -19,7 +19,13 @@ import pyarrow as pa
 
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.hosts import serve_if_agent
-from laminar.batch.request.inputs import Data, checked_data, with_options, with_own_options
+from laminar.batch.request.inputs import (
+    DATA_REMEDY,
+    Data,
+    checked_data,
+    with_options,
+    with_own_options,
+)
 from laminar.batch.request.keywords import InputKeywords, ReadKeywords, accepts_options
 from laminar.batch.request.options import (
     CallOptions,
@@ -178,7 +184,7 @@ class Context(FunctionMethods):
             # The work of a cancelled call can outlast that call, and delay the next one.
             (running if running in callers else callers[0]).cancel(error)
 
-    @accepts_options(InputKeywords, **keywords.CONTEXT_REMEDIES)
+    @accepts_options(InputKeywords, data=DATA_REMEDY, **keywords.CONTEXT_REMEDIES)
     def register(self, name: str, data: Data, **options: Unpack[InputKeywords]) -> None:
         """Make ``data`` available to later calls as the input ``name``.
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar, Unpack, overload
 
 import pyarrow as pa
 
-from laminar.batch.request.inputs import Data
+from laminar.batch.request.inputs import DATA_REMEDY, Data
 from laminar.batch.request.keywords import accepts_options
 from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.summary import Summary
@@ -148,7 +148,10 @@ class FunctionMethods(ABC):
         **options: Unpack[keywords.BatchKeywords],
     ) -> pa.RecordBatchReader: ...
     @accepts_options(
-        keywords.BatchKeywords, *keywords.SINGLE_INPUT_GROUPS, **keywords.CONTEXT_REMEDIES
+        keywords.BatchKeywords,
+        *keywords.SINGLE_INPUT_GROUPS,
+        data=DATA_REMEDY,
+        **keywords.CONTEXT_REMEDIES,
     )
     def map_batches(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
 
-from laminar.batch.request.inputs import Data, checked_data
+from laminar.batch.request.inputs import DATA_REMEDY, Data, checked_data
 from laminar.batch.request.keywords import accepts_options
 from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.request.worker_options import WorkerKeywords
@@ -207,7 +207,9 @@ def map_batches(
     table: None = None,
     **options: Unpack[MapBatchesKeywords],
 ) -> pa.RecordBatchReader: ...
-@accepts_options(BatchKeywords, *SINGLE_INPUT_GROUPS, WorkerKeywords, into=_INTO_REMEDY)
+@accepts_options(
+    BatchKeywords, *SINGLE_INPUT_GROUPS, WorkerKeywords, data=DATA_REMEDY, into=_INTO_REMEDY
+)
 def map_batches(
     function: Callable[..., object], data: Data, **options: Any
 ) -> Summary | pa.RecordBatchReader:

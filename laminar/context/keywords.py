@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from laminar.batch.request.inputs import Data
+from laminar.batch.request.inputs import DATA_REMEDY, Data
 from laminar.batch.request.keywords import (
     CallKeywords,
     InputKeywords,
@@ -31,7 +31,7 @@ SHARED_GROUPS: Final = (
 """The groups of a call with named inputs."""
 SINGLE_INPUT_GROUPS: Final = tuple(group for group in SHARED_GROUPS if group is not ReadKeywords)
 
-INPUTS_REMEDY: Final = "name each input, as in {'orders': 'orders/'}"
+INPUTS_REMEDY: Final = f"name each input, as in {{'orders': 'orders/'}}; {DATA_REMEDY}"
 
 CONTEXT_REMEDIES: Final = dict.fromkeys(WorkerKeywords.__annotations__, "pass it to Context()")
 """For the worker options, which the methods of a context do not take."""

@@ -6,7 +6,6 @@ After each call, the context deletes the files that its catalog does not refer t
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
@@ -21,12 +20,12 @@ from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary
 from laminar.errors import ConfigError, FunctionError, OutputError
 from laminar.io.input_options import InputOptions
-from laminar.io.location import below, display_name, is_uri
+from laminar.io.location import below, display_name
 from laminar.io.naming import natural_key
 from laminar.io.read.sources import on_filesystem, reason
 from laminar.io.write.block_files import REMEDY, block_folder
 from laminar.io.write.temporary_folder import temporary_folder
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 
 class _FileGroup(NamedTuple):
@@ -43,11 +42,7 @@ class Storage:
 
     def __init__(self, worker_options: WorkerOptions, staging: Name | None) -> None:
         self._worker_options = worker_options
-        if staging is not None:
-            staging = expand_home(staging)
-            if staging and not is_uri(staging):
-                staging = os.path.abspath(staging)
-        self._default_staging = staging
+        self._default_staging = user_path(staging) if staging else None
         self._file_groups: list[_FileGroup] = []
 
     def stage(
@@ -94,7 +89,7 @@ class Storage:
             raise ConfigError(f"on a cluster, the rows of {name!r} need shared storage: {REMEDY}")
         with ExitStack() as cleanup:
             if staging:
-                parent = str(cleanup.enter_context(block_folder(expand_home(staging), "table")))
+                parent = str(cleanup.enter_context(block_folder(user_path(staging), "table")))
             else:
                 parent = str(cleanup.enter_context(temporary_folder()))
             folder = below(parent, "rows")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,9 +14,7 @@ from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
-
-if TYPE_CHECKING:
-    from laminar.state.keyed_state import KeyedState
+from laminar.state.keyed_state import KeyedState
 
 WINDOW: Final = "window"
 """The column that holds the start of a row's window."""
@@ -30,7 +28,7 @@ Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | Mapping[str, Any] |
 Condition: TypeAlias = pc.Expression | Callable[[pa.RecordBatch], object]
 """``pc.field("price") > 100``, or a function that returns a boolean array."""
 
-FoldFunction: TypeAlias = Callable[["KeyedState", pa.RecordBatch], ArrowData | None]
+FoldFunction: TypeAlias = Callable[[KeyedState, pa.RecordBatch], ArrowData | None]
 """Updates the state from a batch and returns the rows to emit."""
 
 

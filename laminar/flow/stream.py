@@ -220,7 +220,7 @@ class KeyedStream:
     def fold(
         self,
         function: FoldFunction,
-        state: Mapping[str, pa.DataType],
+        state: Mapping[str, pa.DataType | str],
         *,
         timer: str | None = None,
         on_timer: FoldFunction | None = None,

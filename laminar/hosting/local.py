@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -145,17 +145,27 @@ class ChildProcess(WorkerProcess):
 
 
 async def start(
-    module: str, arguments: Sequence[str], network: WorkerNetwork, folder: str = ""
+    module: str,
+    arguments: Sequence[str],
+    network: WorkerNetwork,
+    folder: str = "",
+    variables: Mapping[str, str] | None = None,
 ) -> Process:
-    """Run ``python -m module`` as a child, in ``folder`` if this machine has it.
+    """Run ``python -m module`` as a child, with further ``variables``, in ``folder`` if it exists.
 
     Raises :class:`~laminar.errors.WorkerError`.
     """
     has_folder = bool(folder) and await anyio.Path(folder).is_dir()
-    return await _with_network(_spawn(module, arguments, folder if has_folder else None), network)
+    process = _spawn(module, arguments, folder if has_folder else None, variables)
+    return await _with_network(process, network)
 
 
-def _spawn(module: str, arguments: Sequence[str], folder: str | None = None) -> PipedProcess:
+def _spawn(
+    module: str,
+    arguments: Sequence[str],
+    folder: str | None = None,
+    variables: Mapping[str, str] | None = None,
+) -> PipedProcess:
     try:
         with open_pipes() as (pipes, (stdin, stdout, stderr)):
             started = subprocess.Popen(
@@ -163,7 +173,7 @@ def _spawn(module: str, arguments: Sequence[str], folder: str | None = None) -> 
                 stdin=stdin,
                 stdout=stdout,
                 stderr=stderr,
-                env=environment(),
+                env={**environment(), **(variables or {})},
                 cwd=folder,
                 start_new_session=True,
             )

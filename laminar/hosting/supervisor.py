@@ -25,6 +25,7 @@ from laminar.hosting.links.policy import Endpoint, LinkPolicy, Verdict
 from laminar.hosting.progress_writer import write_above_progress
 from laminar.hosting.worker_output import WorkerOutput
 from laminar.support.backoff import backoff_s
+from laminar.support.option_names import spell
 
 LATE_WORKERS_WAIT_S: Final = 15.0
 """How long the first ready worker waits for the others before the job starts without them."""
@@ -220,9 +221,12 @@ class WorkerSupervisor:
         """The job option that helps with the remedy in ``reason``."""
         machines = {worker.process.machine for worker in self._running} - {""}
         if machines - {"127.0.0.1", "::1"} and re.search(r" at (127\.|\[::1])", reason):
-            return " (that is a loopback address: select the cluster's network with --interface)"
+            return (
+                " (that is a loopback address: select the cluster's network with "
+                f"{spell('--interface')})"
+            )
         if target.process.machine and "firewall" in reason and not self._host.network.options.ports:
-            return " (--ports limits the job to a range of ports)"
+            return f" ({spell('--ports')} limits the job to a range of ports)"
         return ""
 
     async def stop(self, workers: Iterable[SupervisedWorker]) -> None:

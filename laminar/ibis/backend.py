@@ -29,10 +29,9 @@ from laminar.ibis.compiler import Compiler
 from laminar.ibis.databases import CATALOG, DEFAULT_DATABASE, Databases
 from laminar.ibis.functions import functions_of
 from laminar.ibis.operations.intervals import is_day_count_column
-from laminar.io.location import absolute_path, is_uri
 from laminar.io.nested import is_uuid, leaves, map_fields
 from laminar.query.corrections.algebra.expressions import quoted
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 
 class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore[misc]
@@ -192,11 +191,10 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         """The workers write the files of one commit. ``mode`` is as for ``write_deltalake``."""
         from deltalake import DeltaTable
 
-        mode, path = kwargs.pop("mode", "error"), expand_home(path).rstrip("/")
+        mode, path = kwargs.pop("mode", "error"), user_path(path).rstrip("/")
         if mode not in ("error", "append", "overwrite", "ignore"):
             raise ConfigError(f"mode must be error, append, overwrite or ignore, got {mode!r}")
-        place = path if is_uri(path) else absolute_path(path)  # deltalake would expand a tilde
-        if mode in ("error", "ignore") and DeltaTable.is_deltatable(place):
+        if mode in ("error", "ignore") and DeltaTable.is_deltatable(path):
             if mode == "error":
                 raise OutputError(
                     f"the Delta table {path} exists: pass mode='append' or 'overwrite'"

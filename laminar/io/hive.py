@@ -27,6 +27,7 @@ from laminar.io.nested import decoded_array, decoded_type, storage
 from laminar.io.read.plan import Rules
 from laminar.io.schema import pack_schema, unpack_schema, without
 from laminar.partition.gather import gather
+from laminar.support.option_names import spell
 from laminar.support.redaction import without_secrets
 
 Keys: TypeAlias = tuple[tuple[str, str | None], ...]
@@ -106,7 +107,9 @@ def check_folders(schema: pa.Schema, names: Sequence[str]) -> None:
                 f"column {name!r} is {kind}: this type cannot be used for partition folders"
             )
     if len(names) == len(schema):
-        raise InputError("--partition-by names all columns: at least one must stay in the files")
+        raise InputError(
+            f"{spell('--partition-by')} names all columns: at least one must stay in the files"
+        )
 
 
 def _has_text(kind: Any) -> bool:

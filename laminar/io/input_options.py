@@ -14,7 +14,8 @@ from typing import Literal, get_args
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.io.read.plan import SourceFormat
-from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.storage.store_paths import check_not_collapsed
+from laminar.support.option_names import spell, spell_select
 
 
 @checks_arguments()
@@ -60,10 +61,15 @@ class CsvOptions:
             logging.getLogger(__name__).warning(message, nulls, tuple(nulls))
         delimiter = self.delimiter
         if delimiter is not None and not (len(delimiter) == 1 and delimiter.isascii()):
-            raise ConfigError(f"--csv-delimiter must be one ASCII character, got {delimiter!r}")
+            raise ConfigError(
+                f"{spell('--csv-delimiter')} must be one ASCII character, got {delimiter!r}"
+            )
         if delimiter is not None and delimiter in '"\r\n':
-            raise ConfigError(f"--csv-delimiter cannot be {delimiter!r}")
-        for option, mark in (("--csv-quote", self.quote), ("--csv-escape", self.escape)):
+            raise ConfigError(f"{spell('--csv-delimiter')} cannot be {delimiter!r}")
+        for option, mark in (
+            (spell("--csv-quote"), self.quote),
+            (spell("--csv-escape"), self.escape),
+        ):
             if len(mark) > 1 or not mark.isascii() or mark.isspace() or mark == (delimiter or ","):
                 raise ConfigError(
                     f"{option} must be one ASCII character other than the delimiter, got {mark!r}"
@@ -71,21 +77,29 @@ class CsvOptions:
         point = "," if self.decimal_comma else "."
         if len(self.thousands) > 1 or self.thousands.isalnum() or self.thousands in (point, "-"):
             raise ConfigError(
-                "--csv-thousands must be one separator other than the decimal mark, "
+                f"{spell('--csv-thousands')} must be one separator other than the decimal mark, "
                 f"got {self.thousands!r}"
             )
         if self.date_order not in (None, "dmy", "mdy"):
-            raise ConfigError(f"--csv-date-order must be dmy or mdy, got {self.date_order!r}")
+            raise ConfigError(
+                f"{spell('--csv-date-order')} must be dmy or mdy, got {self.date_order!r}"
+            )
         if any(hasattr(kind, "__arrow_c_schema__") for kind in dict(self.types or {}).values()):
-            raise ConfigError("--csv-types takes the names of types as text, such as 'int32'")
+            raise ConfigError(
+                f"{spell('--csv-types')} takes the names of types as text, such as 'int32'"
+            )
         if self.skip_lines < 0:
-            raise ConfigError(f"--csv-skip must be a number of lines, got {self.skip_lines}")
+            raise ConfigError(
+                f"{spell('--csv-skip')} must be a number of lines, got {self.skip_lines}"
+            )
         if len(set(self.names)) < len(self.names) or not all(self.names):
-            raise ConfigError("--csv-names must give every column a unique name")
+            raise ConfigError(f"{spell('--csv-names')} must give every column a unique name")
         try:
             codecs.lookup(self.encoding)
         except LookupError:
-            raise ConfigError(f"--csv-encoding: unknown encoding {self.encoding!r}") from None
+            raise ConfigError(
+                f"{spell('--csv-encoding')}: unknown encoding {self.encoding!r}"
+            ) from None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,16 +126,18 @@ class InputOptions:
         if not isinstance(self.csv, CsvOptions):
             raise ConfigError(f"csv must be a laminar.CsvOptions, got {self.csv!r}")
         if self.bad_rows == "":
-            raise ConfigError("--bad-rows requires a path")
-        check_not_collapsed(self.bad_rows or "", "--bad-rows")
+            raise ConfigError(f"{spell('--bad-rows')} requires a path")
+        check_not_collapsed(self.bad_rows or "", spell("--bad-rows"))
         if self.select is not None:
             if not self.select or not all(self.select):
-                raise ConfigError("--select must name one or more columns, separated by commas")
+                raise ConfigError(f"{spell_select()} must name one or more columns")
             for column in self.select:
                 if self.select.count(column) > 1:
-                    raise ConfigError(f"--select names column {column!r} twice")
+                    raise ConfigError(f"{spell_select()} names column {column!r} twice")
         if self.format not in (None, *get_args(SourceFormat)):
             known = ", ".join(get_args(SourceFormat))
-            raise ConfigError(f"--input-format must be one of {known}, got {self.format!r}")
+            raise ConfigError(
+                f"{spell('--input-format')} must be one of {known}, got {self.format!r}"
+            )
         if self.where is not None and not self.where.strip():
-            raise ConfigError("--where must not be empty")
+            raise ConfigError(f"{spell('--where')} must not be empty")

@@ -11,20 +11,14 @@ from typing import Final
 from urllib.parse import quote
 
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
-
-_URI = re.compile(r"^[A-Za-z][A-Za-z0-9+.-]*://")
 
 SMALL_INPUT_BYTES: Final = 1 << 20
 _DATA_SUFFIXES: Final = (".parquet", ".arrow", ".arrows", ".feather", ".csv", ".tsv", ".jsonl")
 _ENTRIES_MAX: Final = 256
 _ENTRY_BYTES: Final = SMALL_INPUT_BYTES // _ENTRIES_MAX
 """Each file and folder counts with this overhead, which bounds the search."""
-
-
-def is_uri(name: str) -> bool:
-    """Whether ``name`` is a URI rather than a local path."""
-    return _URI.match(name) is not None
 
 
 def display_name(place: Path | str) -> str:
@@ -53,12 +47,6 @@ def below(folder: str, path: str) -> str:
 def location(name: str) -> Path | str:
     """A ``Path`` for a local path; a URI stays a string."""
     return name if is_uri(name) else Path(name)
-
-
-def absolute_path(name: str) -> str:
-    """Like ``os.path.abspath``, which names another file if ``..`` follows a symbolic link."""
-    start, dots, rest = f"{name}/".rpartition("/../")
-    return os.path.abspath(Path(os.path.realpath(start + dots), f"./{rest}") if dots else name)
 
 
 def are_small_files(names: Iterable[str]) -> bool:

@@ -20,9 +20,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from laminar.support.option_names import spell
+
 MIB: Final = 1 << 20
 
-OUT_OF_MEMORY: Final = "out of memory (add memory, or lower --memory-limit or --workers)"
 
 FIXED_PART_BYTES: Final = 256 * MIB
 """The memory that a worker process may use beyond its limit, regardless of input size."""
@@ -172,3 +173,9 @@ def divide(
         ahead_bytes=prefetch + reading - READING_BATCHES * batch,
         record_bytes=record,
     )
+
+
+def out_of_memory(cause: str) -> str:
+    """The message for a failed allocation."""
+    remedy = f"add memory, or lower {spell('--memory-limit')} or {spell('--workers')}"
+    return f"out of memory ({remedy}): {cause or 'allocation failed'}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -9,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 from laminar.errors import ConfigError
 from laminar.io.sort_key import SortKey
+from laminar.support.option_names import spell
 
 OutputFormat: TypeAlias = Literal["parquet", "arrow"]
 
@@ -41,7 +43,8 @@ class Derived:
         function, source, name = (part.strip().strip('"') for part in match.groups())
         if function.lower() not in FUNCTIONS:
             raise ConfigError(
-                f"--partition-by {text!r}: the function must be one of {', '.join(FUNCTIONS)}"
+                f"{spell('--partition-by')} {text!r}: the function must be one of "
+                f"{', '.join(FUNCTIONS)}"
             )
         return cls(function.lower(), source, name)
 
@@ -51,7 +54,7 @@ def _check_columns(option: str, columns: list[str]) -> None:
         if columns.count(column) > 1:
             raise ConfigError(f"{option} names column {column!r} twice")
     if not all(columns):
-        raise ConfigError(f"{option} must name one or more columns, separated by commas")
+        raise ConfigError(f"{option} must name one or more columns")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,17 +95,24 @@ class OutputOptions:
             names.append(call.name if call else text)
         object.__setattr__(self, "partition_by", tuple(names))
         object.__setattr__(self, "derived", (*self.derived, *calls.values()))
-        _check_columns("--sort-by", [key.column for key in self.order])
-        _check_columns("--partition-by", names)
+        _check_columns(spell("--sort-by"), [key.column for key in self.order])
+        _check_columns(spell("--partition-by"), names)
         if self.row_group_rows is not None and self.row_group_rows < 1:
-            raise ConfigError(f"--row-group-rows must be at least 1, got {self.row_group_rows:,}")
+            raise ConfigError(
+                f"{spell('--row-group-rows')} must be at least 1, got {self.row_group_rows:,}"
+            )
         if self.file_bytes is not None and self.file_bytes < 1:
-            raise ConfigError(f"--file-size must be at least 1 byte, got {self.file_bytes:,}")
+            raise ConfigError(
+                f"{spell('--file-size')} must be at least 1 byte, got {self.file_bytes:,}"
+            )
         if self.table is not None and not _TABLE.fullmatch(self.table):
             raise ConfigError(
-                "--table must be delta:FOLDER, delta:URI or iceberg:CATALOG.NAMESPACE.TABLE, got "
-                f"{self.table}"
+                f"{spell('--table')} must be delta:FOLDER, delta:URI or "
+                f"iceberg:CATALOG.NAMESPACE.TABLE, got {self.table}"
             )
+        if self.table is not None:
+            kind, _, place = self.table.partition(":")
+            object.__setattr__(self, "table", f"{kind}:{os.path.expanduser(place)}")
         self._check_replacing()
 
     def check_named_partition(self) -> None:
@@ -115,7 +125,7 @@ class OutputOptions:
                     f"{', '.join(self.partition_by)}"
                 )
             if names.count(name) > 1:
-                raise ConfigError(f"--replace-only names column {name!r} twice")
+                raise ConfigError(f"{spell('--replace-only')} names column {name!r} twice")
 
     def _check_replacing(self) -> None:
         # Delta stores an empty text as null, so an unset variable would replace that partition.
@@ -126,12 +136,18 @@ class OutputOptions:
         if self.named_partition:
             object.__setattr__(self, "replace_partitions", True)
         if self.replace_rows and self.replace_partitions:
-            raise ConfigError("--replace-rows and --replace-partitions are mutually exclusive")
+            raise ConfigError(
+                f"{spell('--replace-rows')} and {spell('--replace-partitions')} are mutually "
+                "exclusive"
+            )
         if self.replace_rows and self.table is None:
-            raise ConfigError("--replace-rows requires --table")
+            raise ConfigError(f"{spell('--replace-rows')} requires {spell('--table')}")
         if self.replace_partitions and self.table is None:
             if not self.partition_by:
-                raise ConfigError("--replace-partitions requires --partition-by or --table")
+                raise ConfigError(
+                    f"{spell('--replace-partitions')} requires {spell('--partition-by')} or "
+                    f"{spell('--table')}"
+                )
             self.check_named_partition()
             object.__setattr__(self, "append", True)  # the files must fit the partitions that stay
 

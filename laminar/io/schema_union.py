@@ -25,8 +25,8 @@ from laminar.io.nested import (
     map_fields,
     walk,
 )
+from laminar.support.option_names import spell
 
-CSV_HINT: Final = "; CSV types are inferred: use one format per column, or see --csv-types"
 NOTES_MAX: Final = 8
 
 _FAMILIES: Final[dict[str, tuple[Callable[[Any], bool], ...]]] = {
@@ -121,7 +121,7 @@ def _check_names(first: Named, second: Named) -> None:
             which = "first" if name in first_names else "second"
             raise InputError(
                 f"{first[0]} and {second[0]} have different schemas: column {name!r} is only in "
-                f"the {which} (with --union-by-name it is null in the other)"
+                f"the {which} (with {spell('--union-by-name')} it is null in the other)"
             )
 
 
@@ -133,7 +133,10 @@ def _merged(
     (first, prior), (second, added) = before, now
     kind = wider(prior.type, added.type)
     if kind is None:
-        hint = CSV_HINT if ".csv" in first.lower() or ".csv" in second.lower() else ""
+        hint = ""
+        if ".csv" in first.lower() or ".csv" in second.lower():
+            option = spell("--csv-types")
+            hint = f"; CSV types are inferred: use one format per column, or see {option}"
         raise InputError(
             f"{first} and {second} have different schemas: column {prior.name!r} is {prior.type} "
             f"in the first, {added.type} in the second{hint}"

@@ -6,6 +6,7 @@ import re
 from typing import Final, NamedTuple
 
 from laminar.errors import ConfigError
+from laminar.support.option_names import spell
 
 _KEY: Final = re.compile(
     r"(?P<column>.+?)(?:\s+(?P<direction>asc|desc))?(?:\s+nulls\s+(?P<nulls>first|last))?",
@@ -31,7 +32,7 @@ class SortKey(NamedTuple):
         """
         match = _KEY.fullmatch(text.strip())
         if match is None:
-            raise ConfigError("--sort-by must name one or more columns, separated by commas")
+            raise ConfigError(f"{spell('--sort-by')} must name one or more columns")
         direction, nulls = (match[part] or "" for part in ("direction", "nulls"))
         descending = direction.lower() == "desc"
         nulls_first = nulls.lower() == "first" if nulls else nulls_low and not descending

@@ -21,6 +21,9 @@ class MemoryTlsConfig(TlsConfig):
 
     __slots__ = ()
 
+    def __post_init__(self) -> None:
+        """The text is no path to make absolute."""
+
     def __repr__(self) -> str:
         return "MemoryTlsConfig()"
 

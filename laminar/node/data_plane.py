@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar, Unpack
 
 import pyarrow as pa
 
-from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.arrow.codec import ArrowData
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ClosedError
 from laminar.model import NodeId
-from laminar.partition.hash_names import HashName
 from laminar.partition.partitioner import Partitioner
-from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.exchange.exchange import Exchange
-from laminar.shuffle.partitioned.bounded_input import Placing, Rows
-from laminar.shuffle.partitioned.routing import Key
+from laminar.shuffle.keywords import OutputKeywords, ShuffleKeywords, WriteKeywords, takes_keywords
+from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
@@ -29,6 +27,10 @@ from laminar.shuffle.stored.client import with_credentials
 from laminar.storage.store_paths import StorePath
 
 _T = TypeVar("_T")
+
+PARTITIONER_REMEDY: Final = (
+    'to partition by key columns, pass laminar.HashPartitioner(["k"], nodes)'
+)
 
 
 class DataPlane:
@@ -50,6 +52,7 @@ class DataPlane:
         """The data plane's receiver."""
         return self._require(self._receiver)
 
+    @checks_arguments(partitioner=PARTITIONER_REMEDY)
     def exchange(
         self,
         name: str,
@@ -68,22 +71,14 @@ class DataPlane:
             epoch=epoch,
         )
 
+    @takes_keywords(ShuffleKeywords)
     def shuffle(
         self,
         name: str,
         *,
-        by: Key | None = None,
         nodes: Sequence[str],
-        partitions: int | None = None,
-        boundaries: pa.RecordBatch | pa.Table | None = None,
-        nulls: Nulls = "at_end",
-        broadcast: bool = False,
-        gather: str | None = None,
-        schema: pa.Schema | None = None,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        hash: HashName = "laminar",  # noqa: A002
         epoch: int = 0,
+        **options: Unpack[ShuffleKeywords],
     ) -> PartitionedShuffle:
         """Distribute a bounded input into ``partitions``, which are spread evenly over ``nodes``.
 
@@ -96,39 +91,16 @@ class DataPlane:
         beyond this node's ``memory_limit`` spill to ``spill_dir``: one folder or several, by
         default the temporary one. ``schema`` is required only if no node may insert anything.
         """
-        return PartitionedShuffle(
-            self.id,
-            partial(self.exchange, name, epoch=epoch),
-            self.sender.config.stall_warning_s,
-            by=by,
-            nodes=nodes,
-            partitions=partitions,
-            boundaries=boundaries,
-            nulls=nulls,
-            broadcast=broadcast,
-            gather=gather,
-            schema=schema,
-            memory_limit=memory_limit,
-            spill_dir=spill_dir,
-            hash=hash,
-        )
+        exchange = partial(self.exchange, name, epoch=epoch)
+        stall_s = self.sender.config.stall_warning_s
+        return PartitionedShuffle(self.id, exchange, stall_s, nodes=nodes, **options)
 
+    @takes_keywords(WriteKeywords)
     async def write_shuffle(
         self,
         name: str,
         rows: Rows | AsyncIterable[ArrowData],
-        *,
-        by: Key | None = None,
-        partitions: int | None = None,
-        partition: Placing | None = None,
-        boundaries: pa.RecordBatch | pa.Table | None = None,
-        nulls: Nulls = "at_end",
-        hash: HashName = "laminar",  # noqa: A002
-        schema: pa.Schema | None = None,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        owner: str | None = None,
-        store: StorePath | None = None,
+        **options: Unpack[WriteKeywords],
     ) -> ShuffleOutput:
         """Partition one task's ``rows``, keep them on this node, and return their handle.
 
@@ -144,21 +116,9 @@ class DataPlane:
         read in a worker thread. A write that fails or is cancelled leaves nothing; it raises
         :class:`~laminar.errors.SpillError` if all spill folders are full.
         """
-        options = WriteOptions(
-            by,
-            partitions,
-            partition,
-            boundaries,
-            nulls,
-            hash,
-            schema,
-            memory_limit,
-            spill_dir,
-            owner,
-            store,
-        )
-        return await self._require(self._retained).write(name, rows, options)
+        return await self._require(self._retained).write(name, rows, WriteOptions(**options))
 
+    @checks_arguments()
     def read_shuffle(
         self,
         outputs: ShuffleOutput | Iterable[ShuffleOutput],
@@ -178,33 +138,20 @@ class DataPlane:
         options = ReadOptions.of(outputs, partitions, schema, store)
         return self._require(self._retained).read(options)
 
+    @takes_keywords(OutputKeywords)
     async def copy_output(
-        self,
-        output: ShuffleOutput,
-        *,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        owner: str | None = None,
-        store: StorePath | None = None,
+        self, output: ShuffleOutput, **options: Unpack[OutputKeywords]
     ) -> ShuffleOutput:
         """Fetch ``output``, keep a copy on this node or in ``store``, and return its handle.
 
         The copy has the same name, the same rows in the same order, and by default the same owner.
         Raises as a read and a write do.
         """
-        options = WriteOptions(
-            memory_limit=memory_limit, spill_dir=spill_dir, owner=owner, store=store
-        )
-        return await self._require(self._retained).copy(output, options)
+        return await self._require(self._retained).copy(output, WriteOptions(**options))
 
+    @takes_keywords(OutputKeywords)
     async def merge_outputs(
-        self,
-        outputs: Iterable[ShuffleOutput],
-        *,
-        memory_limit: int | str | BufferPool = "1GiB",
-        spill_dir: SpillFolders = None,
-        owner: str | None = None,
-        store: StorePath | None = None,
+        self, outputs: Iterable[ShuffleOutput], **options: Unpack[OutputKeywords]
     ) -> ShuffleOutput:
         """Combine ``outputs`` into one with contiguous partitions, on this node or in ``store``.
 
@@ -213,15 +160,14 @@ class DataPlane:
         until they are dropped, but cannot be read together with the result; if that is lost, write
         its :attr:`~laminar.ShuffleOutput.sources` again. Raises as a read and a write do.
         """
-        options = WriteOptions(
-            memory_limit=memory_limit, spill_dir=spill_dir, owner=owner, store=store
-        )
-        return await self._require(self._retained).merge(outputs, options)
+        return await self._require(self._retained).merge(outputs, WriteOptions(**options))
 
+    @checks_arguments()
     async def list_outputs(self, name: str | None = None) -> list[ShuffleOutput]:
         """The handles of this node's complete outputs, or of those with ``name``, oldest first."""
         return await self._require(self._retained).outputs(name)
 
+    @checks_arguments(name="to drop one output, call drop_output")
     async def drop_shuffle(
         self, name: str, *, everywhere: bool = False, store: StorePath | None = None
     ) -> None:
@@ -233,10 +179,12 @@ class DataPlane:
         nodes = self._current_members() if everywhere else ()
         await self._require(self._retained).drop_shuffle(name, nodes, store)
 
+    @checks_arguments()
     async def drop_output(self, output: ShuffleOutput) -> None:
         """Free one of this node's outputs, or a stored output. Idempotent."""
         await self._require(self._retained).drop_output(output)
 
+    @checks_arguments()
     async def drop_outputs(
         self, outputs: ShuffleOutput | Iterable[ShuffleOutput], *, store: StorePath | None = None
     ) -> None:

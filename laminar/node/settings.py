@@ -19,6 +19,7 @@ overrides both.
 
 from __future__ import annotations
 
+import os
 import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
@@ -29,9 +30,10 @@ from typing import Any, Final, NamedTuple, get_args, get_type_hints
 import msgspec
 
 from laminar.config.arguments import suggestion
+from laminar.config.sizes import is_size, parse_size
 from laminar.errors import ConfigError
 from laminar.node.config import NodeConfig
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 PREFIX: Final = "LAMINAR_"
 
@@ -74,11 +76,12 @@ def read_config(
     Raises :class:`~laminar.errors.ConfigError` for a setting that is unknown, has the wrong type or
     is out of range.
     """
-    table = _read_file(Path(expand_home(path))) if path is not None else {}
+    table = _read_file(Path(user_path(path))) if path is not None else {}
     for setting, value in _read_environment(environ or {}):
         _put(table, setting.path, value)
     for name, value in (overrides or {}).items():
         _put(table, tuple(name.split(".")), value)
+    _parse_sizes(table, str(path or "settings"))
     if "node" not in table:
         raise ConfigError(f"a node needs an id: `node` in the file, or {PREFIX}NODE")
     config: NodeConfig = _convert(table, NodeConfig, str(path or "settings"))
@@ -103,7 +106,7 @@ def _read_file(path: Path) -> dict[str, Any]:
         for part in name[:-1]:
             section = section.get(part) if isinstance(section, dict) else None
         if isinstance(section, dict) and isinstance(section.get(name[-1]), str):
-            section[name[-1]] = str(path.parent / expand_home(section[name[-1]], path.parent))
+            section[name[-1]] = str(path.parent / os.path.expanduser(section[name[-1]]))
     return table
 
 
@@ -129,12 +132,23 @@ def _read_environment(environ: Mapping[str, str]) -> Iterator[tuple[_Setting, ob
         setting = settings.get(variable)
         if setting is not None:
             value = _split(text, setting.type)
+            if is_size(setting.path[-1]):
+                value = parse_size(text, variable)
             yield setting, _convert(value, setting.type, variable, strict=False)
         elif variable.startswith(PREFIX):
             near = get_close_matches(variable, settings, 1, 0.85)
             guess = f"; did you mean {near[0]}?" if near else ""
             if near or variable.startswith(sections):
                 raise ConfigError(f"unknown setting {variable}{guess}")
+
+
+def _parse_sizes(table: dict[str, Any], where: str) -> None:
+    """Replace text such as ``"256MiB"`` in all sections; the names in ``peers`` are the user's."""
+    for name, value in table.items():
+        if isinstance(value, dict) and name != "peers":
+            _parse_sizes(value, where)
+        elif isinstance(value, str) and is_size(name):
+            table[name] = parse_size(value, f"{where}: {name}")
 
 
 def _split(text: str, kind: Any) -> object:

@@ -15,7 +15,7 @@ from laminar.partition.gather import array_of
 from laminar.partition.hash_partitioner import ranks_by_node
 from laminar.partition.partitioner import Parts, checked_nodes
 
-PartitionNumbers: TypeAlias = "int | Sequence[int] | npt.NDArray[Any] | pa.Array[Any]"
+PartitionNumbers: TypeAlias = int | Sequence[int] | np.ndarray | pa.Array  # type: ignore[type-arg]
 """One partition for all rows, or one for each."""
 
 COLUMN: Final = "partition"

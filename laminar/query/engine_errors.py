@@ -12,6 +12,7 @@ from typing import Final
 
 from laminar.batch.worker.calls import raised_by_user
 from laminar.errors import ExtremeValueError, LaminarError, QueryError
+from laminar.support.option_names import spell
 
 RAISED: Final = "laminar: "
 """The prefix of the message of an error that a corrected query raises on purpose."""
@@ -129,15 +130,21 @@ def _strip_internals(text: str) -> str:
 def _explain_exhaustion(reason: str) -> str:
     """Restate a lack of disk space or memory in terms of Laminar's options; keep other reasons."""
     if "No space left on device" in reason:
-        return "the temporary folder is full: set --spill-dir to a larger disk, or add workers"
+        return (
+            f"the temporary folder is full: set {spell('--spill-dir')} to a larger disk, or add "
+            "workers"
+        )
     if "Resources exhausted" not in reason:
         return reason
     operator = _exhausted_operator(reason)
     if "join" not in operator and "aggregation" not in operator:
-        return f"out of memory in {operator}: raise --memory-limit, or select fewer columns"
+        return (
+            f"out of memory in {operator}: raise {spell('--memory-limit')}, or select fewer columns"
+        )
     return (
-        f"out of memory in {operator}: raise --memory-limit, or --partitions unless one key has "
-        "most of the rows; filter out such a key, or null keys, before the operator"
+        f"out of memory in {operator}: raise {spell('--memory-limit')}, or {spell('--partitions')} "
+        "unless one key has most of the rows; filter out such a key, or null keys, before the "
+        "operator"
     )
 
 

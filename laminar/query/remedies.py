@@ -79,7 +79,7 @@ _ERROR_REMEDIES: Final = {
     ),
     "keyword: DIV|Operator DIV": "write /, which truncates integers",
     "table function '(read|parquet|delta|iceberg)_": "pass the files as an input",
-    r"table '.*' not found": "a query reads only the tables in its inputs (--input)",
+    r"table '.*' not found": "a query reads only the tables in its inputs",
     "Unsupported SQL type": (
         "use BOOLEAN, INT, BIGINT, DOUBLE, DECIMAL(p, s), VARCHAR, BYTEA, DATE, TIME, TIMESTAMP or "
         "INTERVAL"

@@ -16,6 +16,7 @@ from laminar.query.corrections.algebra.expressions import quoted, string
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.faults import UncheckedError
+from laminar.support.option_names import spell
 
 _DDL_KINDS: Final = ("CreateView", "CreateTable", "Drop")
 _QUERY_KINDS: Final = ("Query", "Explain", "ExplainTable", "")
@@ -124,7 +125,8 @@ def strip_explain(text: str, *, has_out: bool) -> tuple[str, Literal["explain", 
         return text, None
     if has_out:
         raise ConfigError(
-            "EXPLAIN discards the result: omit --out and --table, or use --report instead"
+            f"EXPLAIN discards the result: omit {spell('--out')} and {spell('--table')}, or use "
+            f"{spell('--report')} instead"
         )
     start = len(heading[0]) - len(heading[0].lstrip())
     stripped = text[:start] + syntax.blank(heading[0][start:]) + text[heading.end() :]

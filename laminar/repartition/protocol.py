@@ -57,7 +57,7 @@ from laminar.errors import (
     WorkerError,
 )
 from laminar.io.location import location
-from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.memory_budget import out_of_memory
 from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.target import File
 from laminar.repartition.scheduler import (
@@ -341,7 +341,7 @@ def prepare_decoding() -> None:
 def failure_of(error: LaminarError | MemoryError) -> Failure:
     """Convert an error into a message for the coordinator."""
     if isinstance(error, MemoryError):
-        return Failure("other", f"{OUT_OF_MEMORY}: {str(error) or 'allocation failed'}")
+        return Failure("other", out_of_memory(str(error)))
     for kind, name in _FAILURES:
         if isinstance(error, kind):
             return Failure(name, str(error))

@@ -13,6 +13,7 @@ from laminar.batch.request.default_out import out_or_default
 from laminar.batch.request.distributed_input import engine_of, staged_blocks
 from laminar.batch.request.hosts import open_cluster, serve_if_agent
 from laminar.batch.request.inputs import (
+    DATA_REMEDY,
     STREAM,
     ArrowStream,
     Data,
@@ -82,7 +83,13 @@ def run_shuffle(
     data: Data, *, dry_run: Literal[False] = ..., **options: Unpack[ShuffleKeywords]
 ) -> Summary: ...
 @accepts_options(
-    ShuffleKeywords, TargetKeywords, InputKeywords, WriteKeywords, ReportKeywords, WorkerKeywords
+    ShuffleKeywords,
+    TargetKeywords,
+    InputKeywords,
+    WriteKeywords,
+    ReportKeywords,
+    WorkerKeywords,
+    data=DATA_REMEDY,
 )
 def run_shuffle(
     data: Data,

@@ -26,7 +26,6 @@ from laminar.errors import ConfigError
 from laminar.security.keyring import Keyring
 from laminar.support.durable import sync_folder
 from laminar.support.format_versions import check_header
-from laminar.support.home_paths import expand_home
 
 _HEADER: Final = "# The keys of a cluster: the first one encrypts, all decrypt. Keep them secret.\n"
 
@@ -37,7 +36,7 @@ def load(path: str | Path) -> Keyring:
     Raises :class:`~laminar.errors.ConfigError`, naming the file and the line, when it is
     unreadable, accessible to other users, or not a valid keyring.
     """
-    text = _read(Path(expand_home(path)))
+    text = _read(Path(os.path.expanduser(path)))
     keys: list[bytes] = []
     for number, line in enumerate(text.splitlines(), 1):
         entry = line.strip()
@@ -59,7 +58,7 @@ def save(path: str | Path, keyring: Keyring) -> None:
     Other content, such as comments, is lost. Raises :class:`~laminar.errors.ConfigError` when it
     cannot be written; the file is then unchanged.
     """
-    target = Path(os.path.realpath(expand_home(path)))  # preserve a symlink
+    target = Path(os.path.realpath(os.path.expanduser(path)))  # preserve a symlink
     fresh = target.with_name(f".{target.name}.{secrets.token_hex(4)}")
     try:
         _write(fresh, keyring)
@@ -80,7 +79,7 @@ def create(path: str | Path) -> Keyring:
     be written.
     """
     keyring = Keyring([secrets.token_bytes(KEY_BYTES_TYPICAL)])
-    target = Path(expand_home(path))
+    target = Path(os.path.expanduser(path))
     try:
         _write(target, keyring)
         sync_folder(target.parent)

@@ -6,10 +6,12 @@ import os
 from pathlib import Path
 
 from laminar.config.arguments import checks_arguments
+from laminar.errors import ConfigError
 from laminar.storage.cloud.object_store import ObjectStore
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
-from laminar.support.home_paths import expand_home
+from laminar.storage.store_paths import writable_place
+from laminar.support.paths import is_uri
 
 
 @checks_arguments()
@@ -19,8 +21,13 @@ def open_store(where: str | Path | Store) -> Store:
     A :class:`Store` is returned unchanged. Raises :class:`~laminar.errors.ConfigError` for an
     unsupported location.
     """
-    if isinstance(where, str) and "://" in where:
-        return ObjectStore(where)
-    if isinstance(where, str | os.PathLike):
-        return FolderStore(expand_home(where))
-    return where
+    if not isinstance(where, str | os.PathLike):
+        return where
+    name = os.fspath(where)
+    if os.path.expanduser(name) != name and os.path.isdir(name) and os.listdir(name):
+        raise ConfigError(  # or its job would start over, and repeat its rows
+            f"{name} means the home folder, but the working directory has a store of that name: "
+            f"write './{name}' to continue it, or move it to {os.path.expanduser(name)}"
+        )
+    place = writable_place(name, "the store")
+    return ObjectStore(place) if is_uri(place) else FolderStore(place)

@@ -39,5 +39,5 @@ def test_a_flag_as_text_is_not_the_name_of_a_run():
 
 
 def test_a_job_needs_out_or_a_table():
-    with pytest.raises(ConfigError, match="--out is required"):
+    with pytest.raises(ConfigError, match="`out` is required"):
         out_or_default(None, OutputOptions(), [])

@@ -18,7 +18,6 @@ import laminar
 from laminar.batch import protocol
 from laminar.batch.driver import shuffle_store
 from laminar.hosting.links.network import NetworkOptions, WorkerNetwork
-from laminar.storage import store_paths
 from laminar.storage.local.folder_store import FolderStore
 from tests.batch.test_losses import ANY_HALF, IDS, RANDOM_KEYS, flat
 from tests.batch.thread_host import ThreadHost
@@ -172,16 +171,13 @@ def test_the_command_takes_a_store_and_counts_its_requests(numbers, tmp_path):
 
 
 def test_a_file_shuffle_refuses_a_store(numbers, tmp_path):
-    with pytest.raises(laminar.ConfigError, match="omit shuffle_store"):
+    with pytest.raises(laminar.ConfigError, match="omit `shuffle_store`"):
         laminar.run_shuffle(numbers["t"], by="id", out=tmp_path / "out", shuffle_store=tmp_path)
 
 
-@pytest.mark.slow
-def test_a_uri_as_spill_dir_gets_a_warning_with_advice(caplog):
-    store_paths._warn_once.cache_clear()
-    result = laminar.sql("select 1 a", {}, spill_dir="s3://key:secret@bucket/scratch")
-    assert result.read_all().to_pydict() == {"a": [1]}
-    with laminar.BufferPool(0, "gs://bucket/scratch") as pool:
-        assert pool.spill_dir.is_dir()
-    assert caplog.text.count("pass shuffle_store=") == 2
-    assert "secret" not in caplog.text
+def test_a_uri_as_spill_dir_is_refused_with_advice():
+    with pytest.raises(laminar.ConfigError, match="pass `shuffle_store`") as refusal:
+        laminar.sql("select 1 a", {}, spill_dir="s3://key:secret@bucket/scratch")
+    assert "secret" not in str(refusal.value)
+    with pytest.raises(laminar.ConfigError, match="pass `shuffle_store`"):
+        laminar.BufferPool(0, "gs://bucket/scratch")

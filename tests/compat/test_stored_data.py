@@ -315,7 +315,7 @@ def test_a_planted_manifest_key_fails_its_guard(tmp_path, monkeypatch):
     options["--renamed"] = options.pop("--partitions")
     monkeypatch.setattr(resume_checks, "OPTIONS", options)
     monkeypatch.setattr("laminar.repartition.manifest.OPTIONS", options)
-    with pytest.raises(AssertionError, match="--renamed was"):
+    with pytest.raises(AssertionError, match="`renamed` was"):
         test_a_shuffle_resumes(tmp_path, OLDEST)
 
 

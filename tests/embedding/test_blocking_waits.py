@@ -168,8 +168,10 @@ def test_an_interrupt_reaches_the_caller_and_cancels_the_wait(
 
 @pytest.mark.parametrize("name", sorted(WAITS.keys() - {"ready"}))
 def test_an_invalid_timeout_is_refused(name, remote_output):
-    with node_with_silent_peer() as node, pytest.raises(ConfigError, match="more than 0 seconds"):
+    with node_with_silent_peer() as node, pytest.raises(ConfigError, match="timeout_s must be"):
         WAITS[name](node, remote_output, timeout_s="1")
+    with node_with_silent_peer() as node, pytest.raises(ConfigError, match="more than 0 seconds"):
+        WAITS[name](node, remote_output, timeout_s=0)
 
 
 def test_iteration_continues_after_a_timeout_but_a_send_fails_its_exchange():

@@ -31,7 +31,7 @@ def folder(tmp_path):
 
 def text_columns(notes):
     """The columns that a note calls text, with the remedy."""
-    notes = [note for note in notes if " is text" in note and "--csv-types" in note]
+    notes = [note for note in notes if " is text" in note and "`CsvOptions.types`" in note]
     return [note.split("column '")[1].split("'")[0] for note in notes]
 
 

@@ -8,7 +8,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
-from laminar.io.location import absolute_path
+from laminar.support.paths import absolute_path
 
 
 @pytest.fixture(autouse=True)

@@ -74,7 +74,9 @@ def rows_of(table):
 
 
 def test_missing_columns_require_union_by_name(lake):
-    with pytest.raises(InputError, match=r"a\.parquet and .*b\.parquet have different .*--union"):
+    with pytest.raises(
+        InputError, match=r"a\.parquet and .*b\.parquet have different .*`union_by_name`"
+    ):
         read(lake)
     table, plan = read(lake, union_by_name=True)
     assert table.schema.names == ["id", "status", "note", "price", "day"]
@@ -111,7 +113,7 @@ def test_partition_columns_can_be_selected_and_filtered(lake):
     [
         ({"select": ("id", "nope")}, "no column 'nope'; it has: id, status, note, day"),
         ({"where": "nope > 1"}, "no column 'nope'; it has"),
-        ({"where": "status > 1"}, "--where status > 1: Binder Error: Cannot compare"),
+        ({"where": "status > 1"}, "`where` status > 1: Binder Error: Cannot compare"),
     ],
 )
 def test_wrong_columns_and_types_are_refused_before_the_run(lake, options, message):
@@ -122,13 +124,13 @@ def test_wrong_columns_and_types_are_refused_before_the_run(lake, options, messa
 
 def test_invalid_options_are_refused_on_construction():
     given = {"inputs": ("x",), "by": ("id",), "out": Path("out")}
-    with pytest.raises(ConfigError, match="--select leaves out 'id', which --by needs"):
+    with pytest.raises(ConfigError, match="`select` leaves out 'id', which `by` needs"):
         JobSpec(**given, reading=InputOptions(select=("a",)))
     for writing in (OutputOptions(sort_by=("ts desc",)), OutputOptions(partition_by=("ts",))):
-        with pytest.raises(ConfigError, match=r"--select leaves out 'ts', which --\w+-by needs"):
+        with pytest.raises(ConfigError, match=r"`select` leaves out 'ts', which `\w+_by` needs"):
             JobSpec(**given, reading=InputOptions(select=("id",)), writing=writing)
     for options, message in [
-        ({"select": ()}, "--select must name one or more"),
+        ({"select": ()}, "`select` must name one or more"),
         ({"select": ("a", "a")}, "'a' twice"),
         ({"where": " "}, "must not be empty"),
     ]:

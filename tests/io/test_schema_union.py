@@ -13,7 +13,7 @@ BASE = pa.schema([("a", pa.int64()), ("b", pa.string())])
     [
         (pa.schema([("a", pa.int64()), ("c", pa.string())]), "column 'b' is only in the first"),
         (pa.schema([("a", pa.string()), ("b", pa.string())]), "'a' is int64 in the first, string"),
-        (pa.schema([("a", pa.int64())]), "column 'b' is only in the first (with --union-by-name"),
+        (pa.schema([("a", pa.int64())]), "column 'b' is only in the first (with `union_by_name`"),
         (BASE.append(pa.field("c", pa.int8())), "column 'c' is only in the second"),
     ],
 )

@@ -1,6 +1,7 @@
 """Where the settings of a node come from."""
 
 import base64
+import os
 
 import pytest
 
@@ -55,6 +56,13 @@ def test_relative_paths_resolve_against_the_config_file(path):
     )
 
 
+def test_a_size_may_be_text(tmp_path):
+    (tmp_path / "node.toml").write_text('node = "a"\n[shuffle]\nwindow_bytes = "8MiB"')
+    environ = {"LAMINAR_SHUFFLE_NETWORK_MEMORY_BYTES": "1 GB"}
+    shuffle = read_config(tmp_path / "node.toml", environ=environ).shuffle
+    assert (shuffle.window_bytes, shuffle.network_memory_bytes) == (8 << 20, 10**9)
+
+
 def test_overrides_take_precedence_over_environment_over_file(path):
     environ = {
         "LAMINAR_LISTEN": "10.0.0.9:1",
@@ -71,7 +79,7 @@ def test_overrides_take_precedence_over_environment_over_file(path):
     assert config.shuffle.cluster == "test"
     assert config.shuffle.window_bytes == 1 << 20
     assert config.shuffle.tls is not None
-    assert config.shuffle.tls.ca == "ca2.pem"
+    assert config.shuffle.tls.ca == os.path.abspath("ca2.pem")
     assert config.shuffle.allow_unauthenticated
 
 
@@ -113,7 +121,7 @@ def test_optional_section_is_enabled_by_any_of_its_settings():
         ('node = "a"\n[shuffle.tls]\nkey = "x"', "missing required field"),
         ('node = "a"\nshuffle = 1', "Expected `object`, got `int`"),
         ('node = "a"\n[shuffle]\ntls = "x"', "shuffle.tls"),
-        ('node = "a"\n[shuffle]\nwindow_bytes = "1"', r"Expected `int`, got `str`.*window_bytes"),
+        ('node = "a"\n[shuffle]\nwindow_bytes = "big"', "window_bytes is not a size"),
         ('node = "a"\n[shuffle]\nwindow_bytes = 0', "window_bytes must be greater than 0"),
         ('node = "a"\n[shuffle]\ncompression = "gzip"', "compression"),
         ('node = "a"\nseeds = ["h"]', "address"),
@@ -131,7 +139,7 @@ def test_file_errors_name_the_file_and_setting(tmp_path, text, message):
 @pytest.mark.parametrize(
     ("environ", "message"),
     [
-        ({"LAMINAR_SHUFFLE_WINDOW_BYTES": "many"}, "LAMINAR_SHUFFLE_WINDOW_BYTES: Expected `int`"),
+        ({"LAMINAR_SHUFFLE_WINDOW_BYTES": "many"}, "LAMINAR_SHUFFLE_WINDOW_BYTES is not a size"),
         ({"LAMINAR_SHUFFLE_WINDOW": "1"}, "did you mean LAMINAR_SHUFFLE_WINDOW_BYTES"),
         ({"LAMINAR_LISTN": "h:1"}, "did you mean LAMINAR_LISTEN"),
         ({"LAMINAR_SHUFFLE_KEYS": "?"}, "LAMINAR_SHUFFLE_KEYS"),

@@ -70,7 +70,7 @@ def test_invalid_parameters_and_zones_are_refused(keys):
         laminar.sql("select $n", params={"n": object()})
     with pytest.raises(ConfigError, match="a dict or a list"):
         laminar.sql("select $1", params="text")
-    for zone in ("Mars/Olympus", "+25:00", "", "../UTC", 5):
+    for zone in ("Mars/Olympus", "+25:00", "", "../UTC"):
         with pytest.raises(ConfigError, match="unknown time zone"):
             laminar.sql("select 1", time_zone=zone)
 

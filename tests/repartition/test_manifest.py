@@ -39,7 +39,7 @@ def test_stored_versions_are_read(version):
         SPEC, True, "left", FILES, "schema", division, rules, packed_for=2
     )
     assert (stored.received, stored.rows) == (RECEIVED, {0: 10, 2: 10})
-    with pytest.raises(OutputError, match="--partitions was 16 and is 4"):
+    with pytest.raises(OutputError, match="`partitions` was 16 and is 4"):
         stored.check_options(dataclasses.replace(SPEC, partitions=4))
 
 
@@ -71,11 +71,11 @@ def test_a_damaged_manifest_is_refused(change):
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"partitions": 4}, "--partitions was 16 and is 4"),
-        ({"by": ("x",)}, "--by was x,y and is x"),
-        ({"compression": "zstd"}, "--compression was snappy and is zstd"),
-        ({"hash": "spark"}, "--hash was laminar and is spark"),
-        ({"workers": 3}, "--workers was 2 and is 3"),
+        ({"partitions": 4}, "`partitions` was 16 and is 4"),
+        ({"by": ("x",)}, "`by` was x,y and is x"),
+        ({"compression": "zstd"}, "`compression` was snappy and is zstd"),
+        ({"hash": "spark"}, "`hash` was laminar and is spark"),
+        ({"workers": 3}, "`workers` was 2 and is 3"),
     ],
 )
 def test_changed_options_are_refused(change, reason):

@@ -1,5 +1,7 @@
 """The settings of the node that each shard runs."""
 
+import os
+
 import pytest
 
 from laminar import EtcdConfig, NodeConfig
@@ -20,12 +22,12 @@ def test_shard_0_is_the_node_and_the_others_find_it():
     assert first == config
     assert (second.node, second.advertise) == ("a/1", f"1@{AT}")
     assert second.seeds == (AT, "b:1")
-    assert (second.admin, second.state_file) == (None, "state.1")
+    assert (second.admin, second.state_file) == (None, os.path.abspath("state.1"))
 
 
 def test_only_shard_0_has_a_replica_and_all_know_the_voters():
     first, second = configs(NodeConfig("a", voters=("a", "b", "c"), replica_folder="replica"))
-    assert (first.voters, first.replica_folder) == (("a", "b", "c"), "replica")
+    assert (first.voters, first.replica_folder) == (("a", "b", "c"), os.path.abspath("replica"))
     assert (second.voters, second.replica_folder) == (("a", "b", "c"), None)
 
 

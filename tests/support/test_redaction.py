@@ -134,10 +134,12 @@ def test_a_uri_with_one_slash_is_not_made_a_folder(call, tmp_path, monkeypatch):
     assert not list(tmp_path.iterdir())
 
 
-def test_a_store_that_exists_under_a_uri_with_one_slash_is_opened(tmp_path, monkeypatch):
+def test_a_local_folder_that_is_named_like_a_bucket_needs_a_dot(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("s3:/lake").mkdir(parents=True)
-    assert str(open_store("s3:/lake")) == str(tmp_path / "s3:/lake")
+    with pytest.raises(ConfigError, match=r"write \./s3:/"):
+        open_store("s3:/lake")
+    assert str(open_store("./s3:/lake")) == str(tmp_path / "s3:/lake")
 
 
 @pytest.mark.slow

@@ -51,9 +51,8 @@ from laminar.arrow.readers import reader_of
 from laminar.config.sizes import size_bytes
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
-from laminar.storage.store_paths import warn_if_uri
+from laminar.storage.store_paths import spill_folders
 from laminar.support.forks import is_free, refuse_after_fork
-from laminar.support.home_paths import expand_home
 
 Folder: TypeAlias = str | os.PathLike[str]
 SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
@@ -82,20 +81,8 @@ SHARED_BLOCKS_PER_READ: Final = 3
 
 def folders_of(spill_dir: SpillFolders) -> tuple[Path, ...]:
     """The folders that ``spill_dir`` names."""
-    if spill_dir is None:
-        spill_dir = tempfile.gettempdir()
-    folders = [spill_dir] if isinstance(spill_dir, str | os.PathLike) else spill_dir
-    try:
-        local_folders = tuple(
-            Path(expand_home(folder)) for folder in folders if not warn_if_uri(folder)
-        )
-    except TypeError:
-        raise ConfigError(
-            f"spill_dir must be a folder or a list of folders, got {spill_dir!r}"
-        ) from None
-    if not folders:
-        raise ConfigError("spill_dir is an empty list: name a folder, or omit it")
-    return local_folders or folders_of(None)
+    folders = spill_folders(tempfile.gettempdir() if spill_dir is None else spill_dir)
+    return tuple(map(Path, folders))
 
 
 def check_no_spill_dir(spill_dir: SpillFolders) -> None:

@@ -38,6 +38,7 @@ from laminar.batch.summary import OnProgress, Snapshot, StageProgress, Summary
 from laminar.batch.worker.results import result_storage_error
 from laminar.errors import LaminarError, WorkerError
 from laminar.io.location import display_name
+from laminar.support.option_names import spell
 from laminar.support.redaction import without_secrets
 from laminar.support.units import duration
 
@@ -235,7 +236,7 @@ class Job:
         activity = self.activity(order.task)
         if order.kills_workers:
             problem = f"{order.attempts} workers in a row died while {activity}"
-            remedy = "if they ran out of memory, add memory or raise --partitions"
+            remedy = f"if they ran out of memory, add memory or raise {spell('--partitions')}"
         else:
             problem = f"{order.attempts} attempts were lost while {activity}, without any progress"
             remedy = "use machines that stay for longer, or check their links"

@@ -34,6 +34,7 @@ from laminar.io.commit.tables import Table, open_table
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST, STAGED
 from laminar.io.target import File
+from laminar.support.option_names import spell
 
 ATTEMPTS: Final = ".attempts"
 """The subfolder of the staging folder that attempts write to."""
@@ -257,7 +258,7 @@ def _empty_value_notes(files: Iterable[File]) -> list[str]:
             if folder.endswith("="):
                 folders.add(folder)
     return [
-        f"Spark cannot read the folder {folder}/, whose value is empty text: "
-        "--csv-null '' reads empty CSV fields as null, and --where can exclude such rows"
+        f"Spark cannot read the folder {folder}/, whose value is empty text: {spell('--csv-null')} "
+        f"'' reads empty CSV fields as null, and {spell('--where')} can exclude such rows"
         for folder in sorted(folders)
     ]

@@ -18,6 +18,7 @@ import msgspec
 from laminar.batch.request.spec import JobSpec, encodable
 from laminar.errors import NewerFormatError, ResumeError
 from laminar.io.read.plan import Division, Plan
+from laminar.support.option_names import spell
 from laminar.support.redaction import without_secrets
 
 OPTIONS: Final = {
@@ -110,8 +111,9 @@ def check_same(before: Mapping[str, Any], now: Mapping[str, Any], owner: str = "
     """
     for option, value in now.items():
         if before.get(option) != value:
+            name = " ".join(spell(word) if word[0] == "-" else word for word in option.split())
             raise ResumeError(
-                f"{option}{owner} was {_format_value(before.get(option))} and is "
+                f"{name}{owner} was {_format_value(before.get(option))} and is "
                 f"{_format_value(value)}"
             )
 

@@ -34,6 +34,7 @@ from laminar.io.schema import (
 )
 from laminar.io.write.derived import with_derived
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.support.option_names import spell
 
 
 class ExistingOutput(NamedTuple):
@@ -195,12 +196,14 @@ def _bind_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> R
     except ConfigError as error:
         for name, _ in facts[0].constants:
             if name in columns:
-                raise ConfigError(f"{error}; --folder-types sets the type of {name!r}") from error
+                raise ConfigError(
+                    f"{error}; {spell('--folder-types')} sets the type of {name!r}"
+                ) from error
         if all(file.source.format != "csv" for file in facts):
             raise
         types = [f"{field.name!r} is {field.type}" for field in selected(schema, columns)]
         raise ConfigError(
-            f"{error}; inferred from the first rows, {', '.join(types)}: see --csv-types"
+            f"{error}; inferred from the first rows, {', '.join(types)}: see {spell('--csv-types')}"
         ) from error
 
 
@@ -218,7 +221,8 @@ def _check_csv_header(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
             header_line = spec.reading.csv.skip_lines + 1
             raise InputError(
                 f"{first_file.source.name} has no column {key!r}; it has: {header} (if line "
-                f"{header_line} is not the header, use --csv-skip or --csv-names)"
+                f"{header_line} is not the header, use {spell('--csv-skip')} or "
+                f"{spell('--csv-names')})"
             )
 
 

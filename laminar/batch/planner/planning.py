@@ -68,6 +68,7 @@ from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.row_filter import columns_in, likely_matches
 from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import selected, unpack_schema
+from laminar.support.option_names import spell
 
 _EARLIER_RULES: Final = {
     "0.3": Rules.RELEASE_0_3,
@@ -391,8 +392,8 @@ class InputPlanner:
             if row_filter.orders_numbers_as_text and column.lower() in cleaned.texts:
                 self._orders_numbers_as_text = True
                 raise ConfigError(
-                    f"--where compares column {column!r} with a number, but the job also needs it "
-                    f"as text: cast it, as in {column}::DOUBLE"
+                    f"{spell('--where')} compares column {column!r} with a number, but the job "
+                    f"also needs it as text: cast it, as in {column}::DOUBLE"
                 )
         if not cleaned.columns.isdisjoint(map(str.lower, row_filter.columns)):
             raise ConfigError(row_filter.notes[0])

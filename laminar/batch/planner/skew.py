@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from laminar.batch.request.spec import JobSpec
+from laminar.support.option_names import spell
 
 SHARE_MAX: Final = 1 / 4
 """A key with a larger share of all rows is always reported."""
@@ -40,6 +41,7 @@ def skew_notes(samples: Iterable[tuple[int, Mapping[str, int]]], spec: JobSpec) 
         note = f"about {count / sampled_rows:.0%} of all rows have {key}"
         if spec.workers > 1 and not spec.writing.split_hot_keys:
             note += (
-                ", and one worker wrote them all: --split-hot-keys spreads them over all workers"
+                f", and one worker wrote them all: {spell('--split-hot-keys')} spreads them over "
+                "all workers"
             )
         yield note

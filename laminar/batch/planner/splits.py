@@ -31,6 +31,7 @@ from laminar.io.schema import check_columns, selected
 from laminar.io.write.column_names import name_notes
 from laminar.io.write.external_sort import check_sortable
 from laminar.io.write.writers import check_writable
+from laminar.support.option_names import spell
 from laminar.support.redaction import without_secrets
 
 SPLIT_BYTES_MAX: Final = 64 << 20
@@ -177,8 +178,8 @@ def _check_memory(spec: JobSpec, files: Sequence[FileFacts]) -> None:
         required_mib = math.ceil(required_bytes / MIB)
         raise InputError(
             f"{worst_file.source.name}: {unit.what} takes {unit_mib:,} MiB to read and must fit in "
-            f"memory: use --memory-limit {required_mib}MiB or more, "
-            f"not {spec.memory_limit_bytes // MIB}MiB"
+            f"memory: use {spell('--memory-limit')} {required_mib}MiB or more, not "
+            f"{spec.memory_limit_bytes // MIB}MiB"
         )
 
 
@@ -294,6 +295,6 @@ def _limit_notes(spec: JobSpec, readers: int) -> Iterator[str]:
     user_chose_threads = spec.sizing is not None and spec.sizing.threads is not None
     if user_chose_threads and readers < spec.threads:
         yield (
-            f"{readers} of the {spec.threads} threads of a worker read this input at a time: "
-            "raise --memory-limit to use all"
+            f"{readers} of the {spec.threads} threads of a worker read this input at a time: raise "
+            f"{spell('--memory-limit')} to use all"
         )

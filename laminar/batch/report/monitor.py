@@ -26,7 +26,7 @@ from laminar.batch.request.options import ReportOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Snapshot, Summary
 from laminar.errors import ConfigError, LaminarError
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 if TYPE_CHECKING:  # a job without a page imports none of its code
     from laminar.admin.overview import Overview, Recorder
@@ -68,7 +68,7 @@ class Monitor:
         """Notes on the earlier jobs of the call, and the notes of the summary."""
         self._options = options
         self._server = server
-        self._report_path = Path(expand_home(options.report)).absolute() if options.report else None
+        self._report_path = Path(user_path(options.report)) if options.report else None
         self._planning_started = time.perf_counter()
         self._recorder: Recorder | None = None
         self._next_sample_s = 0.0

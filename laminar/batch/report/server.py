@@ -15,6 +15,7 @@ from laminar.batch.request.options import DASHBOARD_ADDR
 from laminar.config import AdminConfig
 from laminar.errors import ConfigError, StreamBrokenError
 from laminar.support.loop_thread import Block, LoopThread
+from laminar.support.option_names import spell
 
 
 class DashboardServer:
@@ -41,7 +42,9 @@ class DashboardServer:
             try:
                 self.url = stack.enter_context(Block(thread, self._serve()))
             except StreamBrokenError as error:
-                raise ConfigError(f"the dashboard {error}: change --dashboard-listen") from error
+                raise ConfigError(
+                    f"the dashboard {error}: change {spell('--dashboard-listen')}"
+                ) from error
             self._exit_stack = stack.pop_all()
         with suppress(OSError):  # a closed standard error does not stop a job
             print(f"dashboard: {self.url}", file=sys.stderr, flush=True)  # noqa: T201

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import unquote, urlsplit
@@ -12,10 +13,11 @@ from laminar.batch.request.options import Name
 from laminar.batch.request.spec import NamedInput, normalized_resume
 from laminar.errors import ConfigError
 from laminar.io.commit.tables import load_table
-from laminar.io.location import below, display_name, is_uri, location
+from laminar.io.location import below, display_name, location
 from laminar.io.naming import TABLE_FOLDER
 from laminar.io.output_options import OutputOptions
-from laminar.support.home_paths import expand_home
+from laminar.support.option_names import spell
+from laminar.support.paths import is_uri
 
 
 def out_or_default(
@@ -37,9 +39,9 @@ def out_or_default(
     Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.OutputError`.
     """
     if out is not None:
-        return expand_home(out)
+        return os.path.expanduser(out)
     if writing.table is None:
-        raise ConfigError("--out is required without --table")
+        raise ConfigError(f"{spell('--out')} is required without {spell('--table')}")
     kind, _, place = writing.table.partition(":")
     table_folder = place if kind == "delta" else load_table(writing).folder
     if table_folder.lower().startswith("file:"):

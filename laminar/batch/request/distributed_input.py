@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from laminar.errors import InputError, LaminarError
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,7 +79,7 @@ def staged_blocks(
     """
     from laminar.io.write.block_files import block_folder, parent_of, write_block
 
-    parent = expand_home(staging) if staging else parent_of(os.fspath(out))
+    parent = user_path(staging) if staging else parent_of(os.fspath(out))
     with block_folder(parent) as folder:
         write = partial(write_block, folder=folder)
         try:

@@ -25,7 +25,7 @@ from laminar.batch.request.options import Name, ReadOptions, column_names
 from laminar.batch.request.spec import NamedInput
 from laminar.errors import ArgumentError, ConfigError
 from laminar.io.input_options import InputOptions
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 STREAM: Final = "the data"
 """The name of an in-memory stream in messages."""
@@ -41,6 +41,11 @@ class ArrowStream(Protocol):
 
 Data: TypeAlias = Name | Iterable[Name] | ArrowStream | RayDataset | DaskFrame
 """Everything that a caller can pass as one input."""
+
+DATA_REMEDY: Final = (
+    "convert a dict of columns with pyarrow.table(columns), or a list of rows with "
+    "pyarrow.Table.from_pylist(rows)"
+)
 
 
 def input_names(data: Data, argument: str = "data") -> tuple[str, ...]:
@@ -64,11 +69,8 @@ def input_names(data: Data, argument: str = "data") -> tuple[str, ...]:
     for name in names:
         is_path = isinstance(name, str | bytes | os.PathLike)
         if not is_path or (isinstance(data, Mapping) and _is_column_name(name)):
-            raise ArgumentError(
-                f"{usage}: convert a dict of columns with pyarrow.table(columns), or a list of "
-                "rows with pyarrow.Table.from_pylist(rows)"
-            )
-        paths.append(expand_home(name))
+            raise ArgumentError(f"{usage}: {DATA_REMEDY}")
+        paths.append(os.path.expanduser(name))
     return tuple(paths)
 
 
@@ -134,7 +136,7 @@ def _options_for(input_name: str, options: Mapping[str, Any]) -> dict[str, Any]:
     for option in values.keys() & {"folder_types", "json_types"}:
         values[option] = dict(values[option] or {})
     if values.get("bad_rows") is not None:
-        values["bad_rows"] = expand_home(values["bad_rows"])
+        values["bad_rows"] = os.path.expanduser(values["bad_rows"])
     return values
 
 
@@ -206,7 +208,7 @@ def _stage_stream(
 
     from laminar.io.write.block_files import moved_files
 
-    return cleanup.enter_context(moved_files(folder, expand_home(placement["staging"])))
+    return cleanup.enter_context(moved_files(folder, user_path(placement["staging"])))
 
 
 def staged_stream(

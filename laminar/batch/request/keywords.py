@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import inspect
 import textwrap
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import fields
-from inspect import Parameter
 from typing import Any, Final, TypedDict
 
 from laminar.batch.request.options import (
+    PARTITION_USAGE,
     CallOptions,
     Columns,
     Name,
@@ -25,7 +25,7 @@ from laminar.batch.request.options import (
 )
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import OnProgress
-from laminar.config.arguments import F, checks_arguments
+from laminar.config.arguments import F, checks_arguments, declare_keywords
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.plan import SourceFormat
@@ -173,13 +173,16 @@ def accepts_options(*groups: type, **remedies: str) -> Callable[[F], F]:
     :func:`~laminar.config.arguments.checks_arguments` for ``remedies``. A class gets the help, and
     its constructor the rest.
     """
+    if WriteKeywords in groups:
+        remedies["replace_partitions"] = PARTITION_USAGE
 
     def decorate(documented: Any) -> Any:
         sections = [inspect.cleandoc(source.__doc__ or "") for source in (documented, *groups)]
         documented.__doc__ = "\n\n".join(sections)
         is_class = isinstance(documented, type)
         function = passes_interrupts(documented.__init__ if is_class else documented)
-        function.__signature__ = _with_options(function, groups, documented.__doc__)  # type: ignore[attr-defined]
+        declare_keywords(function, groups, _DEFAULTS)
+        function.__signature__ = _in_documented_order(function, documented.__doc__)  # type: ignore[attr-defined]
         if not is_class:
             return checks_arguments(**remedies)(function)
         documented.__init__ = checks_arguments(**remedies)(function)
@@ -188,14 +191,12 @@ def accepts_options(*groups: type, **remedies: str) -> Callable[[F], F]:
     return decorate
 
 
-def _with_options(function: Any, groups: Iterable[type], help_text: str) -> inspect.Signature:
+def _in_documented_order(function: Any, help_text: str) -> inspect.Signature:
     signature = inspect.signature(function)
-    *own, _ = signature.parameters.values()  # the last one is **options
-    hints = {name: hint for group in groups for name, hint in group.__annotations__.items()}
-    options = [
-        Parameter(name, Parameter.KEYWORD_ONLY, default=_DEFAULTS.get(name), annotation=hint)
-        for name, hint in hints.items()
-        if name not in signature.parameters
-    ]
-    options.sort(key=lambda option: help_text.find(f"- ``{option.name}``"))
-    return _WrappedSignature([*own, *options], return_annotation=signature.return_annotation)
+    parameters = sorted(
+        signature.parameters.values(),
+        key=lambda each: (
+            help_text.find(f"- ``{each.name}``") if each.kind is each.KEYWORD_ONLY else -1
+        ),
+    )
+    return _WrappedSignature(parameters, return_annotation=signature.return_annotation)

@@ -22,8 +22,8 @@ from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions
 from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
-from laminar.support.home_paths import expand_home
 from laminar.support.numpy_scalars import python_value
+from laminar.support.option_names import spell
 
 T = TypeVar("T")
 
@@ -37,6 +37,8 @@ DASHBOARD_ADDR: Final = "127.0.0.1:0"
 IDEMPOTENT_RETRIES: Final = 3
 
 _LOCAL_HTML_PATH: Final = r"(?i)(?!\w+:/)[^\0]+\.html?"
+
+PARTITION_USAGE: Final = 'pass True, or one value per column, as in {"day": "2026-03-01"}'
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,7 +93,7 @@ class WriteOptions:
             file_bytes=size_bytes(self.file_bytes, "file_bytes"),
             split_hot_keys=split_hot_keys,
             append=self.append,
-            table=self.table and expand_home(self.table),
+            table=self.table,
             replace_rows=self.replace_rows,
             replace_partitions=bool(self.replace_partitions),
             named_partition=_named_partition(self.replace_partitions),
@@ -143,7 +145,9 @@ class ReportOptions:
         # Requiring the extension also keeps the report from replacing an input.
         is_html_path = isinstance(path, str) and re.fullmatch(_LOCAL_HTML_PATH, path)
         if path is not None and not is_html_path:
-            raise ConfigError(f"--report must be a local path that ends in .html, got {path!r}")
+            raise ConfigError(
+                f"{spell('--report')} must be a local path that ends in .html, got {path!r}"
+            )
         dashboard: object = self.dashboard
         if not isinstance(dashboard, bool | str | None):
             raise ConfigError(f'dashboard must be True or "HOST:PORT", got {dashboard!r}')
@@ -151,11 +155,8 @@ class ReportOptions:
 
 def _named_partition(replace_partitions: object) -> tuple[tuple[str, str | None], ...]:
     """The values of a mapping as text, which is parsed once the columns' types are known."""
-    usage = 'replace_partitions takes True, or one value per column, as in {"day": "2026-03-01"}'
+    usage = f"replace_partitions is invalid: {PARTITION_USAGE}"
     if not isinstance(replace_partitions, Mapping):
-        # A partition's value must not pass for True.
-        if replace_partitions and str(replace_partitions).lower() not in ("true", "yes", "1"):
-            raise ConfigError(f"{usage}, got {replace_partitions!r}")
         return ()
     if not replace_partitions:
         raise ConfigError(f"{usage}, got an empty mapping")

@@ -24,6 +24,7 @@ from laminar.hosting.cores import (
 )
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.support.control_groups import memory_limit_bytes
+from laminar.support.option_names import spell
 
 PARTITIONS_MAX: Final = 100_000
 """File names have five digits for the partition."""
@@ -63,10 +64,10 @@ class Sizing:
     """The number of partitions whose files are open at the same time."""
 
     def __post_init__(self) -> None:
-        _check_range("--partitions", self.partitions, 1, PARTITIONS_MAX)
-        _check_range("--workers", self.workers, 1, SHUFFLE_WORKERS_MAX)
-        _check_range("--threads", self.threads, 1, THREADS_MAX)
-        _check_range("--memory-limit, in bytes,", self.memory_limit_bytes, 0, 1 << 60)
+        _check_range(spell("--partitions"), self.partitions, 1, PARTITIONS_MAX)
+        _check_range(spell("--workers"), self.workers, 1, SHUFFLE_WORKERS_MAX)
+        _check_range(spell("--threads"), self.threads, 1, THREADS_MAX)
+        _check_range(f"{spell('--memory-limit')}, in bytes,", self.memory_limit_bytes, 0, 1 << 60)
 
     def on_cluster(self, cores: Sequence[int], core_bytes: float = math.inf) -> WorkerSize:
         """Size the workers, given the free ``cores`` of each machine and the memory per core.

@@ -1,7 +1,6 @@
 """``JobSpec``: the validated, immutable description of a batch job.
 
-The command line and the Python functions both build one, and its errors name command-line flags;
-:mod:`laminar.config.flag_names` rewords them for Python.
+The command line and the Python functions both build one.
 A shuffle has one input, which the fields ``inputs``, ``by`` and ``reading`` describe. A query or a
 function has a ``NamedInput`` for each table or argument, in the field ``compute``.
 """
@@ -30,6 +29,7 @@ from laminar.io.sort_key import SortKey
 from laminar.io.target import Target
 from laminar.partition.hash_names import PERMUTATION_VERSION, HashName, check_hash
 from laminar.support.numpy_scalars import python_value
+from laminar.support.option_names import spell
 
 SMALL_PARTITIONS_MAX: Final = 64
 """Each partition needs memory on its worker, however few rows it has."""
@@ -141,7 +141,7 @@ class JobSpec:
             self._check_table()
         if not self.save_every_s > 0:
             raise ConfigError(
-                f"--save-every must be greater than 0 seconds, got {self.save_every_s:g}"
+                f"{spell('--save-every')} must be greater than 0 seconds, got {self.save_every_s:g}"
             )
         self._check_memory()
         self._check_codec()
@@ -196,12 +196,14 @@ class JobSpec:
         if self.seed is not None:
             if writing.partition_by or writing.sort_by:
                 raise ConfigError(
-                    "--seed cannot write equal shards in a random order to a table that is "
-                    "partitioned or sorted: use another table, or --out alone"
+                    f"{spell('--seed')} cannot write equal shards in a random order to a table "
+                    f"that is partitioned or sorted: use another table, or {spell('--out')} alone"
                 )
         elif self.compute is None:
             if not (self.by or writing.partition_by):
-                raise ConfigError("--by is required, because the table is not partitioned")
+                raise ConfigError(
+                    f"{spell('--by')} is required, because the table is not partitioned"
+                )
             # With another hash, every partition would write a file into every bucket.
             if hash_name == "laminar" and _has_iceberg_buckets(writing, self.by):
                 hash_name = "iceberg"
@@ -315,7 +317,8 @@ class JobSpec:
     def _normalize_out(self) -> None:
         if not _VALID_OUT.match(str(self.out)):
             raise ConfigError(
-                f"--out must be a local folder or an s3://, gs:// or az:// URI: {self.out}"
+                f"{spell('--out')} must be a local folder or an s3://, gs:// or az:// URI: "
+                f"{self.out}"
             )
         object.__setattr__(self, "out", location(str(self.out)))
 
@@ -337,36 +340,37 @@ class JobSpec:
             object.__setattr__(self, "by", self.writing.partition_by)
         if not self.by or not all(self.by):
             raise ConfigError(
-                "--by must name one or more columns, separated by commas; --seed shuffles at random"
+                f"{spell('--by')} must name one or more columns; "
+                f"{spell('--seed')} shuffles at random"
             )
         for column in self.by:
             if self.by.count(column) > 1:
-                raise ConfigError(f"--by names column {column!r} twice")
-        self._check_selected("--by", self.by)
-        self._check_selected("--sort-by", self.sort_columns)
-        self._check_selected("--partition-by", self.writing.partition_by)
+                raise ConfigError(f"{spell('--by')} names column {column!r} twice")
+        self._check_selected(spell("--by"), self.by)
+        self._check_selected(spell("--sort-by"), self.sort_columns)
+        self._check_selected(spell("--partition-by"), self.writing.partition_by)
 
     def _check_seed(self, seed: object) -> None:
         """Refuse the options that would order the rows, or make the shards unequal."""
         if not isinstance(seed, SupportsIndex) or isinstance(seed, bool):
-            raise ConfigError(f"--seed must be a whole number, got {seed!r}")
+            raise ConfigError(f"{spell('--seed')} must be a whole number, got {seed!r}")
         if not -(1 << 63) <= index(seed) < 1 << 64:
-            raise ConfigError("--seed must be a whole number of at most 64 bits")
+            raise ConfigError(f"{spell('--seed')} must be a whole number of at most 64 bits")
         object.__setattr__(self, "seed", index(seed))
         contradictions = {
-            "--by": self.by,
-            "--hash": self.hash != "laminar",
-            "--split-hot-keys": self.writing.split_hot_keys,
-            "--sort-by": self.writing.sort_by,
-            "--partition-by": self.writing.partition_by,
-            "--replace-partitions": self.writing.replace_partitions,
-            "--append": self.writing.append,
+            spell("--by"): self.by,
+            spell("--hash"): self.hash != "laminar",
+            spell("--split-hot-keys"): self.writing.split_hot_keys,
+            spell("--sort-by"): self.writing.sort_by,
+            spell("--partition-by"): self.writing.partition_by,
+            spell("--replace-partitions"): self.writing.replace_partitions,
+            spell("--append"): self.writing.append,
         }
         for option, is_given in contradictions.items():
             if is_given:
                 raise ConfigError(
-                    f"--seed and {option} are mutually exclusive: a seed puts all rows in a random "
-                    "order, in equal shards; omit one of them"
+                    f"{spell('--seed')} and {option} are mutually exclusive: a seed puts all rows "
+                    "in a random order, in equal shards; omit one of them"
                 )
 
     def _check_selected(self, option: str, columns: tuple[str, ...]) -> None:
@@ -374,40 +378,49 @@ class JobSpec:
             return
         for column in columns:
             if column not in self.reading.select:
-                raise ConfigError(f"--select leaves out {column!r}, which {option} needs: add it")
+                raise ConfigError(
+                    f"{spell('--select')} leaves out {column!r}, which {option} needs: add it"
+                )
 
     def _apply_spark_rules(self) -> None:
         """Refuse a key that Spark cannot bucket by, and sort nulls lowest by default."""
         partition_keys = set(self.by) & set(self.writing.partition_by)
         if partition_keys:
             raise ConfigError(
-                f"Spark cannot bucket by the --partition-by column {min(partition_keys)!r}: "
-                "name other columns in --by"
+                f"Spark cannot bucket by the {spell('--partition-by')} column "
+                f"{min(partition_keys)!r}: name other columns in {spell('--by')}"
             )
         sort_by = tuple(str(SortKey.parse(text, nulls_low=True)) for text in self.writing.sort_by)
         object.__setattr__(self, "writing", replace(self.writing, sort_by=sort_by))
 
     def _check_append(self) -> None:
-        flag = "--replace-partitions" if self.writing.replace_partitions else "--append"
+        flag = (
+            spell("--replace-partitions") if self.writing.replace_partitions else spell("--append")
+        )
         if self.overwrite:
-            raise ConfigError(f"{flag} and --overwrite are mutually exclusive")
+            raise ConfigError(f"{flag} and {spell('--overwrite')} are mutually exclusive")
         if isinstance(self.out, str):
-            raise ConfigError(f"{flag} requires a local folder: for object storage, use --table")
+            raise ConfigError(
+                f"{flag} requires a local folder: for object storage, use {spell('--table')}"
+            )
 
     def _check_table(self) -> None:
         if self.output_format != "parquet":
-            raise ConfigError("--table requires Parquet files: omit --format")
+            raise ConfigError(
+                f"{spell('--table')} requires Parquet files: omit {spell('--format')}"
+            )
         if self.writing.append or self.overwrite:
             raise ConfigError(
-                "a --table may still refer to files of an earlier output: omit --append and "
-                "--overwrite; a table is appended to, unless you pass --replace-rows"
+                f"a {spell('--table')} may still refer to files of an earlier output: omit "
+                f"{spell('--append')} and {spell('--overwrite')}; a table is appended to, unless "
+                f"you pass {spell('--replace-rows')}"
             )
 
     def _check_memory(self) -> None:
         if self.memory_limit_bytes < self.least_memory_bytes:
             required_mib = math.ceil(self.least_memory_bytes / MIB)
             raise ConfigError(
-                f"--memory-limit must be at least {required_mib:,}MiB per worker for "
+                f"{spell('--memory-limit')} must be at least {required_mib:,}MiB per worker for "
                 f"{self.partitions:,} partitions on {self.workers:,} workers, got "
                 f"{self.memory_limit_bytes / MIB:,.1f} MiB"
             )
@@ -415,13 +428,14 @@ class JobSpec:
     def _check_codec(self) -> None:
         if self.output_format not in CODECS:
             raise ConfigError(
-                f"--format must be one of {', '.join(CODECS)}, got {self.output_format!r}"
+                f"{spell('--format')} must be one of {', '.join(CODECS)}, got "
+                f"{self.output_format!r}"
             )
         codecs = CODECS[self.output_format]
         if self.compression is not None and self.compression not in codecs:
             raise ConfigError(
-                f"--compression for {self.output_format} must be one of {', '.join(codecs)}, got "
-                f"{self.compression!r}"
+                f"{spell('--compression')} for {self.output_format} must be one of "
+                f"{', '.join(codecs)}, got {self.compression!r}"
             )
 
 

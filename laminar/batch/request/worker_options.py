@@ -18,7 +18,8 @@ from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.hosting.clusters.resources import checked_resources
 from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
-from laminar.storage.store_paths import checked_store, warn_if_uri
+from laminar.storage.store_paths import checked_store, spill_folders
+from laminar.support.option_names import spell
 
 T = TypeVar("T")
 
@@ -73,7 +74,7 @@ class ProcessOptions:
             store = checked_store(self.shuffle_store, "shuffle_store")
             object.__setattr__(self, "shuffle_store", store)
         if self.spill_dir is not None:  # the working directory may change before a job runs
-            object.__setattr__(self, "spill_dir", _absolute_folders(self.spill_dir))
+            object.__setattr__(self, "spill_dir", spill_folders(self.spill_dir))
 
     @property
     def spill_dirs(self) -> tuple[str, ...]:
@@ -84,8 +85,8 @@ class ProcessOptions:
         """Raise ``ConfigError`` if a file shuffle, which would ignore it, was given a store."""
         if self.shuffle_store is not None:
             raise ConfigError(
-                "a file shuffle sends its rows straight to the output files: omit shuffle_store "
-                "(--shuffle-store), which is for queries and maps"
+                "a file shuffle sends its rows straight to the output files: omit "
+                f"{spell('--shuffle-store')}, which is for queries and maps"
             )
 
     def sizing(self, open_files: int = 1) -> Sizing:
@@ -171,7 +172,9 @@ class WorkerOptions(HostingOptions, ProcessOptions):
     def __post_init__(self) -> None:
         timeout_s: object = self.capacity_timeout_s
         if not (isinstance(timeout_s, int | float) and timeout_s > 0):
-            raise ConfigError(f"--capacity-timeout must be more than 0 seconds, got {timeout_s!r}")
+            raise ConfigError(
+                f"{spell('--capacity-timeout')} must be more than 0 seconds, got {timeout_s!r}"
+            )
         self.network  # noqa: B018 - NetworkOptions validates its arguments
         super().__post_init__()
         if self.resources is not None:
@@ -212,19 +215,3 @@ class WorkerKeywords(TypedDict, total=False):
 
 
 WorkerKeywords.__doc__ = _describe_options()
-
-
-def _absolute_folders(given: object) -> tuple[str, ...] | None:
-    is_one_folder = isinstance(given, str) or not isinstance(given, Sequence)
-    values = [given] if is_one_folder else cast("Sequence[object]", given)
-    if not values:
-        raise ConfigError("--spill-dir is an empty list: name a folder, or omit it")
-    folders = []
-    for value in values:
-        folder = os.fspath(value) if isinstance(value, os.PathLike) else value
-        if warn_if_uri(folder):
-            continue
-        if not isinstance(folder, str) or not folder or "\0" in folder:
-            raise ConfigError(f"--spill-dir must be a local folder on the workers, got {value!r}")
-        folders.append(os.path.abspath(os.path.expanduser(folder)))
-    return tuple(dict.fromkeys(folders)) or None

@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 from laminar.errors import OutputError, SpillError
+from laminar.support.option_names import spell
 
 FRAME_BYTES_MAX = 2**31 - 1
 """The maximum frame size. A row must fit in one frame, and can be as large as Arrow allows."""
@@ -57,7 +58,9 @@ def usable_spill_dirs(folders: Sequence[str], warn: Callable[[str], object]) -> 
     if failures:
         message = f"{platform.node()} cannot spill to {'; nor to '.join(failures)}"
         if not usable:
-            raise SpillError(f"{message}; pass a --spill-dir that every worker can write to")
-        warn(f"warning: {message}; it uses the other folders of --spill-dir")
+            raise SpillError(
+                f"{message}; pass a {spell('--spill-dir')} that every worker can write to"
+            )
+        warn(f"warning: {message}; it uses the other folders of {spell('--spill-dir')}")
     first = os.getpid() % max(1, len(usable))
     return usable[first:] + usable[:first]

@@ -40,7 +40,7 @@ from laminar.batch.worker.environment import usable_spill_dirs
 from laminar.batch.worker.partition_rows import PartitionRows
 from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.errors import LaminarError, OutputError, SpillError, StoreError
-from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.memory_budget import out_of_memory
 from laminar.io.read.sources import reason
 from laminar.node.node import Node
 from laminar.shuffle.statistics import StoreStatistics
@@ -407,7 +407,7 @@ def _failure_message(attempt: Attempt, error: BaseException) -> Failed:
     if isinstance(error, LaminarError) or attempt.is_cancelled:
         return failed(type(error).__name__, str(error), is_disk_full=is_disk_full(error))
     if isinstance(error, MemoryError):
-        return failed("WorkerError", f"{OUT_OF_MEMORY}: {str(error) or 'allocation failed'}")
+        return failed("WorkerError", out_of_memory(str(error)))
     if isinstance(error, pa.ArrowException | ArithmeticError | UnicodeError):
         return failed("InputError", f"cannot process the input: {reason(error)}")
     if isinstance(error, OSError):

@@ -48,6 +48,7 @@ from laminar.io.write.temporary_folder import temporary_folder, temporary_place
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from laminar.storage.cloud.retries import forward_warnings
+from laminar.support.option_names import spell
 
 REPORT_INTERVAL_S: Final = 0.25
 IDLE_REPORT_INTERVAL_S: Final = 1.0
@@ -94,7 +95,7 @@ class _Process:
                 except OSError as error:
                     raise SpillError(
                         f"cannot spill to {place or temporary_place()}: {error.strerror}; set "
-                        "TMPDIR or --spill-dir"
+                        f"TMPDIR or {spell('--spill-dir')}"
                     ) from error
                 tempfile.gettempdir()  # Python remembers it, so that users' files stay elsewhere
                 os.environ["TMPDIR"] = str(self._folder)  # what libraries leave is deleted too

@@ -23,6 +23,7 @@ from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import Budget
 from laminar.io.naming import STAGED
 from laminar.io.target import File
+from laminar.support.option_names import spell
 from laminar.support.task_clock import in_phase, timed
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ def result_storage_error(place: Path | str, error: OSError) -> OutputError:
     """The error for a result that does not fit the temporary folder."""
     return OutputError(
         f"cannot keep the result in {place}: {error.strerror or error}; set TMPDIR to a larger "
-        "disk, or write the result with --out"
+        f"disk, or write the result with {spell('--out')}"
     )
 
 

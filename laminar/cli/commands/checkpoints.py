@@ -17,6 +17,7 @@ from laminar.cli.text import one_line, table
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
+from laminar.support.paths import is_uri
 from laminar.support.units import duration, plural, size
 
 EXIT_DAMAGED: Final = 1
@@ -27,7 +28,7 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` when the store has no such job or checkpoint.
     """
-    if "://" not in arguments.store and not Path(arguments.store).is_dir():
+    if not is_uri(arguments.store) and not Path(arguments.store).is_dir():
         raise ConfigError(f"{arguments.store} is not a folder")
     try:
         return _run(open_store(arguments.store), arguments)

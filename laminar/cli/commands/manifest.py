@@ -19,6 +19,7 @@ from laminar.errors import ConfigError
 from laminar.hosting.clusters.manifest import PORT, Volume, manifest, options_end
 from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import parse_ports
+from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 
 NAME: Final = re.compile(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?")
@@ -50,7 +51,7 @@ def run(arguments: argparse.Namespace) -> int:
         job.out = place  # the pods choose the folder: this machine may not reach the catalog
     if (
         shared is not None
-        and "://" not in shared
+        and not is_uri(shared)
         and not any(PurePosixPath(shared).is_relative_to(volume.path) for volume in volumes)
     ):
         raise ConfigError(

@@ -16,12 +16,12 @@ from laminar.batch.request.worker_options import HostingOptions
 from laminar.cli.options.workers import parsed_options
 from laminar.cli.streams import print_error
 from laminar.cli.text import one_line
-from laminar.config.flag_names import keeps_flags
 from laminar.errors import ConfigError, LaminarError, WorkerError
 from laminar.flow import Job
 from laminar.flow import run as run_job
 from laminar.node.settings import read_config
-from laminar.support.home_paths import expand_home
+from laminar.support.option_names import spelling
+from laminar.support.paths import user_path
 
 EXIT_FAILURE: Final = 1
 EXIT_INTERRUPTED: Final = 130
@@ -34,9 +34,8 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` for a file that defines none.
     """
-    keeps_flags.set(False)  # the file passes arguments, not flags
-    job = load(Path(expand_home(arguments.file)))
-    keeps_flags.set(True)
+    with spelling(as_flags=False):  # the file passes arguments
+        job = load(Path(user_path(arguments.file)))
     try:
         run_job(
             job,
@@ -72,7 +71,7 @@ def load(file: Path) -> Job:
     except OSError as error:
         raise ConfigError(f"{file}: {error.strerror}") from error
     module = types.ModuleType(MODULE)
-    module.__file__ = os.path.abspath(file)
+    module.__file__ = str(file)
     sys.modules[MODULE] = module
     sys.path.insert(0, os.path.dirname(module.__file__))  # as `python FILE` does
     cloudpickle.register_pickle_by_value(module)  # workers cannot import it by name

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from laminar.cli.options.common import Adder, add_command
-from laminar.support.home_paths import expand_home
 
 EXAMPLES: Final = """\
 examples:
@@ -34,7 +34,10 @@ def register(add: Adder) -> None:
     ):
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
         action.add_argument(
-            "store", type=expand_home, metavar="STORE", help="checkpoint store: a folder or a URI"
+            "store",
+            type=os.path.expanduser,
+            metavar="STORE",
+            help="checkpoint store: a folder or a URI",
         )
         if name == "show":
             action.add_argument(

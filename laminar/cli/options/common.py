@@ -10,7 +10,6 @@ from typing import Any, Final, TypeAlias
 from laminar.config import ADMIN_ADDR
 from laminar.config.sizes import parse_size
 from laminar.errors import ConfigError
-from laminar.support.home_paths import expand_home
 
 Adder: TypeAlias = Callable[..., argparse.ArgumentParser]
 """Adds a command with its name."""
@@ -81,7 +80,7 @@ def add_token(parser: argparse.ArgumentParser) -> None:
     """The option of commands that write through an admin server."""
     parser.add_argument(
         "--token-file",
-        type=expand_home,
+        type=os.path.expanduser,
         metavar="FILE",
         default=os.environ.get(TOKEN_VARIABLE),
         help=f"file with the node's admin token, if it requires one (default ${TOKEN_VARIABLE})",

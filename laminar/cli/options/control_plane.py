@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from laminar.cli.options.common import Adder, add_command, add_query_options, add_token
-from laminar.support.home_paths import expand_home
 
 STATUS_EXAMPLES: Final = """\
 examples:
@@ -110,7 +110,9 @@ def _add_metadata(add: Adder) -> None:
 
 def _add_recovery(add: Adder) -> None:
     backup = add("backup", help="save a consistent backup from a running voter")
-    backup.add_argument("file", type=expand_home, metavar="FILE", help="backup file to write")
+    backup.add_argument(
+        "file", type=os.path.expanduser, metavar="FILE", help="backup file to write"
+    )
     backup.add_argument(
         "--local",
         action="store_true",
@@ -124,7 +126,9 @@ def _add_recovery(add: Adder) -> None:
         "Create a new cluster from a backup. Writes made after the backup are lost.",
         RECOVERY_STEPS.format("Run this on the voter with the lowest id, with an empty folder."),
     )
-    restore.add_argument("file", type=expand_home, metavar="FILE", help="backup file to read")
+    restore.add_argument(
+        "file", type=os.path.expanduser, metavar="FILE", help="backup file to read"
+    )
     recover = add_command(
         add,
         "recover",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from typing import Final, get_args
 
@@ -10,7 +11,6 @@ from laminar.cli.arguments import column_list, utf8
 from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read.plan import SourceFormat
-from laminar.support.home_paths import expand_home
 
 _TYPE: Final = re.compile(r"(.+)=([^=]+)", re.DOTALL)
 
@@ -54,7 +54,7 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     )
     add(
         "--bad-rows",
-        type=expand_home,
+        type=os.path.expanduser,
         metavar="PATH",
         help="skip malformed CSV and JSON rows, and list them in this JSON lines file",
     )

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
 from laminar.cli.options.common import Adder, add_command, add_query_options, add_token
-from laminar.support.home_paths import expand_home
 
 EXAMPLES: Final = """\
 examples:
@@ -35,7 +35,7 @@ def register(add: Adder) -> None:
         ("remove", "remove a key other than the primary key"),
     ):
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
-        action.add_argument("file", type=expand_home, metavar="FILE", help="keyring file")
+        action.add_argument("file", type=os.path.expanduser, metavar="FILE", help="keyring file")
         if name in ("use", "remove"):
             action.add_argument("id", metavar="ID", help="key id, as listed by `laminar keys show`")
         if name == "show":

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from laminar.cli.arguments import column_list, utf8
 from laminar.errors import ConfigError
 from laminar.io.output_options import OutputOptions
-from laminar.support.home_paths import expand_home
 
 
 def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], int]) -> None:
@@ -49,7 +48,6 @@ def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], in
     )
     add(
         "--table",
-        type=expand_home,
         metavar="TABLE",
         help="commit the output to a table, in one transaction: delta:FOLDER, delta:URI or "
         "iceberg:CATALOG.NAMESPACE.TABLE",

@@ -19,11 +19,10 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sources import FixedSource, Item, Source
 from laminar.io.input_options import CsvOptions, InputOptions
-from laminar.io.location import is_uri
 from laminar.io.read.plan import SourceFormat, Split
 from laminar.state.snapshot import Json
-from laminar.storage.collapsed_uri import check_not_collapsed
-from laminar.support.home_paths import expand_home
+from laminar.storage.store_paths import writable_place
+from laminar.support.paths import absolute_path, user_path
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,11 +134,9 @@ def folder(
     from laminar.io.read.sources import local_path
 
     options = _options(columns, input_format, csv, folder_types, json_types, bad_rows)
-    place = expand_home(path)
-    if place.lower().startswith("file://"):
-        place = local_path(place) or place
-    if not (is_uri(place) or place.startswith("iceberg:")) or os.path.isdir(place):
-        place = os.path.abspath(place)
+    place = _absolute(path)
+    if place.lower().startswith("file://") or os.path.isdir(place):
+        place = absolute_path(local_path(place) or place)
     wanted = FileFilter(pattern, min_age_s)
     return Folder(place, _names(columns), options=options, skip_changes=skip_changes, wanted=wanted)
 
@@ -152,7 +149,6 @@ def _options(
     json_types: Mapping[str, str] | None,
     bad_rows: str | os.PathLike[str] | None,
 ) -> InputOptions:
-    check_not_collapsed(os.fspath(bad_rows or ""), "bad_rows")  # before it is made absolute
     names = tuple(dict.fromkeys(_names(columns) or ()))
     if csv.trim is None and any(name != name.strip(" ") for name in names):
         csv = replace(csv, trim=False)
@@ -162,13 +158,13 @@ def _options(
         csv=csv,
         folder_types=dict(folder_types or {}),
         json_types=dict(json_types or {}),
-        bad_rows=None if bad_rows is None else _absolute(bad_rows),
+        bad_rows=None if bad_rows is None else writable_place(bad_rows, "bad_rows"),
     )
 
 
 def _absolute(given: str | os.PathLike[str]) -> str:
-    name = expand_home(given)
-    return name if is_uri(name) or name.startswith("iceberg:") else os.path.abspath(name)
+    name = os.fspath(given)
+    return name if name.startswith("iceberg:") else user_path(name)
 
 
 def _names(columns: Sequence[str] | None) -> tuple[str, ...] | None:

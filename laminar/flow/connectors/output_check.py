@@ -38,11 +38,11 @@ from laminar.errors import AlreadyExistsError, JobTakenError, OutputError
 from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
 from laminar.flow.connectors.sources import START_OVER
 from laminar.io.commit.tables import Table
-from laminar.io.location import is_uri
 from laminar.io.output_options import OutputOptions
 from laminar.model import CheckpointId, NodeId
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
+from laminar.support.paths import is_uri
 
 ALLOW_DUPLICATES_OPTION: Final = "allow_duplicates=True (--allow-duplicates)"
 

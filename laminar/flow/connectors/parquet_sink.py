@@ -56,7 +56,7 @@ from laminar.io.commit.delta.schema import delta_partition
 from laminar.io.dialects.categories import widened
 from laminar.io.dialects.metadata import for_file
 from laminar.io.hive import check_folders
-from laminar.io.location import display_name, is_uri, location
+from laminar.io.location import display_name, location
 from laminar.io.nested import map_fields
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.sources import reason
@@ -66,8 +66,8 @@ from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, SegmentWriter
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
-from laminar.storage.collapsed_uri import check_not_collapsed
-from laminar.support.home_paths import expand_home
+from laminar.storage.store_paths import writable_place
+from laminar.support.paths import is_uri
 
 _log = logging.getLogger(__name__)
 
@@ -102,8 +102,8 @@ class ParquetFolder:
 
     def planned(self, *, resuming: bool) -> Sink:
         """Check that the folder is writable, matches the store, and is empty for a new job."""
-        path, check = absolute(self.path), OUTPUT_CHECK.get()
-        sink = replace(self, path=path, known_as=known_name(path))
+        check = OUTPUT_CHECK.get()
+        sink = replace(self, known_as=known_name(self.path))
         with self.errors():
             files = StagedFolder(self.path)
             names = [] if resuming else files.names()
@@ -434,12 +434,6 @@ def published_name(segment: Segment) -> str:
     return f"{segment.folder}{segment.name}.parquet"
 
 
-def absolute(path: str) -> str:
-    """A path or URI that means the same in every working directory."""
-    check_not_collapsed(path, "the output of a stream")
-    return path if is_uri(path) else os.path.abspath(path)
-
-
 def file_options(
     partition_by: str | Sequence[str], file_bytes: int | str | None, table: str | None = None
 ) -> OutputOptions:
@@ -468,4 +462,4 @@ def parquet(
     the next one. The folder must be empty when the job first starts.
     """
     writing = file_options(partition_by, file_bytes)
-    return ParquetFolder(expand_home(path), compression, "parquet", writing, file_age_s)
+    return ParquetFolder(writable_place(path, "path"), compression, "parquet", writing, file_age_s)

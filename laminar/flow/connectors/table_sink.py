@@ -24,7 +24,6 @@ from laminar.flow.connectors.parquet_sink import (
     Codec,
     FileTransaction,
     ParquetFolder,
-    absolute,
     file_options,
     published_name,
 )
@@ -48,7 +47,7 @@ from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
-from laminar.support.home_paths import expand_home
+from laminar.storage.store_paths import writable_place
 
 
 class _Connection:
@@ -195,7 +194,7 @@ def appending_delta(
     file_age_s: float,
 ) -> TableSink:
     """The sink of :func:`laminar.flow.delta` without a key."""
-    place = absolute(expand_home(path))
+    place = writable_place(path, "path")
     writing = file_options(partition_by, file_bytes, f"delta:{place}")
     return TableSink(place, compression, "delta", writing, file_age_s)
 

@@ -21,11 +21,12 @@ import pyarrow.compute as pc
 
 from laminar.flow.connectors.file_sources import Files
 from laminar.flow.connectors.known_paths import known_name
-from laminar.flow.connectors.parquet_sink import ParquetFolder, absolute
+from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.watching.source import Folder
 from laminar.flow.staging.databases.sink import DatabaseSink
 from laminar.flow.staging.delta_sink import KeyedDeltaSink
-from laminar.io.location import display_name, is_uri
+from laminar.io.location import display_name
+from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 
 DEPTH_MAX: Final = 4
@@ -44,8 +45,7 @@ def target_of(connector: object) -> str | None:
     if isinstance(connector, Folder):
         return _text(known_name(connector.display))
     if isinstance(connector, ParquetFolder):
-        place = connector.path if connector.writing.table else absolute(connector.path)
-        return _text(known_name(place))
+        return _text(known_name(connector.path))
     if isinstance(connector, KeyedDeltaSink):
         return _text(known_name(connector.path))
     if isinstance(connector, DatabaseSink):

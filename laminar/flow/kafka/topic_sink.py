@@ -39,7 +39,7 @@ from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 _log = logging.getLogger(__name__)
 
@@ -260,7 +260,7 @@ def sink(
     return TopicSink(
         usable_servers(servers, settings),
         topic,
-        None if waiting is None else os.path.abspath(expand_home(waiting)),
+        None if waiting is None else user_path(waiting),
         settings,
         format=format,
         key=key,

@@ -43,7 +43,7 @@ from laminar.io.commit.tables import (
 )
 from laminar.io.conversion.cast import cast as exact_cast
 from laminar.io.hive import check_folders
-from laminar.io.location import display_name, is_uri, location
+from laminar.io.location import display_name, location
 from laminar.io.nested import leaf_arrays, leaves
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import arranged, check_columns, conform
@@ -53,6 +53,7 @@ from laminar.io.write.parquet_writer import check_length
 from laminar.io.write.segments import check_folder_name
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.paths import is_uri
 
 if TYPE_CHECKING:
     from laminar.io.commit.delta.table import DeltaTable

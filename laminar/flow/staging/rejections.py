@@ -17,14 +17,13 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.errors import OutputError
-from laminar.flow.connectors.parquet_sink import absolute
 from laminar.flow.operators.grouping import Flags, Ints, group, where
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.location import display_name, location
 from laminar.io.read.sources import reason as reason_of
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.partition.gather import gather_rows
-from laminar.support.home_paths import expand_home
+from laminar.storage.store_paths import writable_place
 
 REASON: Final = "_error"
 """The column that is added to rejected rows."""
@@ -56,7 +55,7 @@ def converting(column: str) -> Iterator[None]:
 
 def rejected_folder(rejected: str | os.PathLike[str] | None) -> str | None:
     """The argument ``rejected`` as an absolute path or a URI."""
-    return None if rejected is None else absolute(expand_home(rejected))
+    return None if rejected is None else writable_place(rejected, "rejected")
 
 
 def write_rows(

@@ -55,6 +55,7 @@ from laminar.model import Incarnation, NodeId
 from laminar.net.address import ip_of
 from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
 from laminar.security.keyring import Keyring
+from laminar.support.option_names import spell
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialled, Dialler
 from laminar.wire.messages import Purpose
@@ -233,7 +234,10 @@ async def _reach(bus: Bus, address: str, deadline: DriverDeadline) -> None:
                 why, timeout.deadline = event.reason, deadline.at
     why = why.replace("set ShuffleConfig.tls on both sides", TLS_REMEDY)
     if (ip := ip_of(address)) is not None and ip.is_loopback:
-        why += " (that is a loopback address: give the driver --interface or --advertise)"
+        why += (
+            f" (that is a loopback address: give the driver {spell('--interface')} or "
+            f"{spell('--advertise')})"
+        )
     raise _unreachable(why)
 
 
@@ -318,7 +322,7 @@ class _RelayedProcess:
         """Start the process, and forward its output and exit code to the driver."""
         try:
             self._process = process = await start(
-                order.module, order.arguments, network, order.folder
+                order.module, order.arguments, network, order.folder, order.variables
             )
         except WorkerError as error:
             await self._end(Exit(1, str(error)))

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from laminar.errors import WorkerError
+from laminar.support.option_names import spell
 
 POLL_INTERVAL_S: Final = 0.2
 REMINDER_INTERVAL_S: Final = 60.0
@@ -50,7 +51,9 @@ class Patience:
         """The error at the end of the timeout."""
         if not self.timeout_s:
             return WorkerError(missing)
-        return WorkerError(f"{missing} (waited {self.timeout_s:g} s: see --capacity-timeout)")
+        return WorkerError(
+            f"{missing} (waited {self.timeout_s:g} s: see {spell('--capacity-timeout')})"
+        )
 
 
 IMPATIENT: Final = Patience()

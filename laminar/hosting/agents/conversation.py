@@ -28,8 +28,8 @@ UNACKNOWLEDGED_BYTES_MAX: Final = 1 * MIB
 REPEAT_S: Final = 0.5
 
 TLS_REMEDY: Final = (
-    "install the same version of Laminar on every machine, and pass --no-encryption to all of the "
-    "job's processes or to none"
+    "install the same version of Laminar on every machine, and turn encryption off for all of the "
+    "job's processes or for none"
 )
 
 

@@ -47,6 +47,8 @@ class Start(msgspec.Struct, frozen=True, tag="Start"):
     arguments: tuple[str, ...]
     folder: str
     """The working directory, if it exists on the agent's machine."""
+    variables: dict[str, str]
+    """Additional environment variables."""
 
 
 class Input(msgspec.Struct, frozen=True, tag="Input"):

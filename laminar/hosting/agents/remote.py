@@ -49,6 +49,7 @@ from laminar.hosting.links.network import (
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import format_addr, parse_addr
 from laminar.security.keyring import Keyring
+from laminar.support import option_names
 from laminar.wire.acceptor import Accepted, Acceptor
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
@@ -196,7 +197,8 @@ class RemoteHost(anyio.AsyncContextManagerMixin):
         """See :class:`~laminar.hosting.host.Host`."""
         if self._tasks.cancel_scope.cancel_called:  # by an error, which is about to end the block
             await anyio.sleep_forever()
-        order = Start(module, tuple(arguments), os.getcwd())
+        variables = {option_names.VARIABLE: os.environ.get(option_names.VARIABLE, "")}
+        order = Start(module, tuple(arguments), os.getcwd(), variables)
         process = RemoteProcess(name, order, self._killed)
         self._pool.enqueue(process)
         self._assign()

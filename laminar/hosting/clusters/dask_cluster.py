@@ -32,6 +32,7 @@ from laminar.hosting.clusters.resources import (
 )
 from laminar.hosting.cores import Sizer
 from laminar.net.tasks import closed_on_error
+from laminar.support.option_names import spell
 
 CONNECT_S: Final = 10.0
 RETURN_S: Final = 30.0
@@ -63,7 +64,9 @@ def _connect(address: str | None) -> Any:
     if address is None and current:
         address = current.scheduler.address
     if address is None:
-        raise ConfigError("the Dask scheduler is not set: pass --scheduler tcp://HOST:8786")
+        raise ConfigError(
+            f"the Dask scheduler is not set: pass {spell('--scheduler')} tcp://HOST:8786"
+        )
     # A connection of its own ends the job's tasks when it closes, and leaves the program's open.
     is_plain = address.partition("://")[0] in ("tcp", "ws")
     security = current.security if current and not is_plain else None
@@ -185,7 +188,8 @@ class DaskCluster:
                 "worker. Start Dask workers with --resources, or lower workers or resources"
             )
         threads_note = f" of {self.size.threads} threads" if self.size.threads > 1 else ""
-        lower = f", or lower --workers{' or --threads' if threads_note else ''}" if free else ""
+        options = map(spell, ["--workers", "--threads"] if threads_note else ["--workers"])
+        lower = f", or lower {' or '.join(options)}" if free else ""
         return (
             f"the Dask cluster has no capacity for {workers} worker{'s' * (workers != 1)}"
             f"{threads_note}: "

@@ -23,6 +23,7 @@ from laminar.net.address import format_addr
 from laminar.net.link_failure import Symptom
 from laminar.security import keyring_file
 from laminar.support.control_groups import memory_limit_bytes
+from laminar.support.option_names import spell
 
 INDEX: Final = "JOB_COMPLETION_INDEX"
 KEYS_FILE: Final = "LAMINAR_KEYS_FILE"
@@ -43,7 +44,7 @@ class KubernetesCluster:
         # All pods have the limit of this one, which also runs the driver.
         self.size = sizer((), (memory_limit_bytes() - FIXED_PART_BYTES) / threads)
         if not self.size.workers:
-            raise ConfigError("specify the number of pods: --workers N")
+            raise ConfigError(f"specify the number of pods: {spell('--workers')} N")
         self.key = _key()
         self.addresses: tuple[str, ...] = (format_addr(_variable(API_HOST), 443),)
         self._has_agent = False
@@ -99,5 +100,6 @@ def _variable(name: str) -> str:
         return os.environ[name]
     except KeyError:
         raise ConfigError(
-            f"--on kubernetes works only in pods created by `laminar manifest`: {name} is not set"
+            f"{spell('--on', 'kubernetes')} works only in pods created by `laminar manifest`: "
+            f"{name} is not set"
         ) from None

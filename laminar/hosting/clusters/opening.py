@@ -10,6 +10,7 @@ from laminar.hosting.agents.capacity import IMPATIENT, Patience
 from laminar.hosting.clusters.resources import NO_RESOURCES, Resources
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions
 from laminar.support.extras import missing_extra
+from laminar.support.option_names import spell
 
 if TYPE_CHECKING:
     from laminar.hosting.agents.remote import Cluster, RemoteHost
@@ -30,8 +31,8 @@ def serve_elsewhere(
     :class:`~laminar.errors.ConfigError` if cluster options are given without a cluster.
     """
     if on is None and (scheduler or advertise):
-        option = "--scheduler" if scheduler else "--advertise"
-        raise ConfigError(f"{option} requires --on ray or --on dask")
+        option = spell("--scheduler") if scheduler else spell("--advertise")
+        raise ConfigError(f"{option} requires {spell('--on', 'ray')} or {spell('--on', 'dask')}")
     if advertise is not None:
         from laminar.hosting.links.addresses import check_advertise
 
@@ -41,7 +42,7 @@ def serve_elsewhere(
     from laminar.hosting.clusters import kubernetes
 
     if advertise is None:
-        raise ConfigError("specify the address of the first pod: --advertise HOST:PORT")
+        raise ConfigError(f"specify the address of the first pod: {spell('--advertise')} HOST:PORT")
     if not kubernetes.is_first():
         kubernetes.serve(advertise, asdict(options))
         raise SystemExit(0)
@@ -84,7 +85,7 @@ def cluster_host(
             pods = KubernetesCluster(sizer)
             return RemoteHost(pods, advertise, pods.key, options, patience)
         else:
-            raise ConfigError(f"--on must be one of {', '.join(KINDS)}, got {on!r}")
+            raise ConfigError(f"{spell('--on')} must be one of {', '.join(KINDS)}, got {on!r}")
     except ImportError as error:
         raise missing_extra(on, on, error) from error
     return RemoteHost(cluster, advertise, options=options, patience=patience)

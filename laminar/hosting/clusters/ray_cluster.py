@@ -34,6 +34,7 @@ from laminar.io.memory_budget import FIXED_PART_BYTES
 from laminar.net.address import format_addr
 from laminar.net.tasks import closed_on_error
 from laminar.net.tcp import check_answers
+from laminar.support.option_names import spell
 
 CONNECT_S: Final = 5.0
 RESERVATION_S: Final = 10.0
@@ -87,7 +88,8 @@ class RayCluster:
             except (ConnectionError, ValueError, RuntimeError, StreamBrokenError) as error:
                 raise ConfigError(
                     f"cannot connect to Ray at {address or 'this machine'}: run the command on a "
-                    "Ray node, for example with `ray job submit`, or pass --scheduler HOST:6379"
+                    f"Ray node, for example with `ray job submit`, or pass {spell('--scheduler')} "
+                    "HOST:6379"
                 ) from error
         nodes = {
             node["NodeManagerAddress"]: node["NodeManagerPort"]
@@ -132,7 +134,7 @@ class RayCluster:
             f"the Ray cluster has no capacity for {workers} worker{'s' * (workers != 1)} with "
             f"{self.size.threads} CPUs and {self._memory_bytes >> 20:,} MiB each: "
             f"{free.get('CPU', 0):g} CPUs and {int(free.get('memory', 0)) >> 20:,} MiB are free. "
-            "Add nodes, or lower --workers or --memory-limit"
+            f"Add nodes, or lower {spell('--workers')} or {spell('--memory-limit')}"
         )
 
     def review(self, starting: Collection[str]) -> Review:

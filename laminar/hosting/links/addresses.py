@@ -9,6 +9,7 @@ from laminar.hosting.links.network import NetworkOptions
 from laminar.net import interfaces
 from laminar.net.address import format_addr, parse_addr, parse_ports, reaches_beyond_loopback
 from laminar.net.udp import source_host
+from laminar.support.option_names import spell
 
 
 def is_loopback(host: str) -> bool:
@@ -41,7 +42,9 @@ async def own_host(peers: Sequence[str], interface: str | None) -> str:
         source = sources[0] if sources else ""
         return min(hosts, key=lambda host: (host != source, (":" in host) != (":" in source)))
     if not sources:
-        raise ConfigError(f"{failures[0]}: select the cluster's network with --interface")
+        raise ConfigError(
+            f"{failures[0]}: select the cluster's network with {spell('--interface')}"
+        )
     return sources[0]
 
 
@@ -68,6 +71,6 @@ def check_advertise(advertise: str, options: NetworkOptions) -> None:
     port = parse_addr(advertise)[1]
     if port and options.ports is not None and port not in parse_ports(options.ports):
         raise ConfigError(
-            f"the port of --advertise {advertise} is outside --ports {options.ports}: choose one "
-            "of that range, or port 0 for the first free one"
+            f"the port of {spell('--advertise')} {advertise} is outside {spell('--ports')} "
+            f"{options.ports}: choose one of that range, or port 0 for the first free one"
         )

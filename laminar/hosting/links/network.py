@@ -11,8 +11,9 @@ import laminar
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError
 from laminar.net.address import format_addr, parse_ports
+from laminar.support.option_names import spell
 
-WORKER_PROTOCOL: Final = 7
+WORKER_PROTOCOL: Final = 8
 """Version of the messages between a job, its agents and its workers. Release 0.1.0 is version 1."""
 
 KEY_BYTES: Final = 32
@@ -73,7 +74,8 @@ class NetworkOptions:
         """Raise :class:`~laminar.errors.ConfigError` unless each process can have a port."""
         if self.ports is not None and len(parse_ports(self.ports)) < processes:
             raise ConfigError(
-                f"--ports {self.ports} is too narrow: the job needs {processes} on this machine"
+                f"{spell('--ports')} {self.ports} is too narrow: the job needs {processes} on this "
+                "machine"
             )
 
 

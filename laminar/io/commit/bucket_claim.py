@@ -20,6 +20,7 @@ from typing import Final
 from laminar.errors import NotFoundError, StoreError
 from laminar.io.naming import CLAIM, MANIFEST, is_values
 from laminar.storage.cloud.bucket import Bucket
+from laminar.support.option_names import spell
 
 PAGE_NAMES: Final = 1000
 
@@ -80,7 +81,7 @@ class Claim:
     def _lost(self) -> StoreError:
         return StoreError(
             f"{self._bucket}: a later run has taken over this location: give jobs that run at the "
-            "same time their own --out"
+            f"same time their own {spell('--out')}"
         )
 
 

@@ -16,6 +16,7 @@ import pyarrow as pa
 from laminar.errors import OutputError
 from laminar.io.commit.file_metadata import folder_schema
 from laminar.io.hive import Keys, keys_of, spelling
+from laminar.support.option_names import spell
 
 SAMPLED_FOLDERS_MAX: Final = 32
 
@@ -82,5 +83,5 @@ def check_within(file_names: Iterable[str], partition: Keys) -> None:
             raise OutputError(
                 f"the job replaces the partition {replaced}, but also has rows for "
                 f"{file_name.rpartition('/')[0]}: filter them out, or replace all partitions that "
-                "get rows, with --replace-partitions"
+                f"get rows, with {spell('--replace-partitions')}"
             )

@@ -6,7 +6,6 @@ through :mod:`.part_files`. Cheap to import, like every module that the driver n
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection, Container, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, Self
@@ -17,6 +16,7 @@ from laminar.io.commit.outputs import EarlierRuns
 from laminar.io.commit.replacement import Removal
 from laminar.io.naming import is_table_folder
 from laminar.io.target import File, Target
+from laminar.support.paths import absolute_path
 
 if TYPE_CHECKING:
     from laminar.io.hive import Keys
@@ -86,7 +86,7 @@ def _belongs_to_table(target: Target) -> bool:
     """Whether the folder accepts the table's files without its marker, which a vacuum deletes."""
     table_format, _, place = str(target.writing.table).partition(":")
     if table_format == "delta":  # the table has checked that it contains the folder
-        return os.path.abspath(target.out) != os.path.abspath(place)
+        return absolute_path(target.out) != absolute_path(place)
     return table_format == "iceberg" and is_table_folder(target.out)
 
 

@@ -38,6 +38,7 @@ from laminar.io.commit.replacement import Removal
 from laminar.io.naming import IN_A_TABLE, LOCK, MANIFEST, PENDING, STAGED, is_values, marker_names
 from laminar.io.target import File
 from laminar.support.durable import replace_file, sync_folder
+from laminar.support.option_names import spell
 
 if TYPE_CHECKING:
     from laminar.io.hive import Keys
@@ -320,7 +321,7 @@ class Staging:
             return
         if self._out == here or self._out in here.parents:
             raise OutputError(
-                f"{self._display_name} is or contains the current folder: change --out"
+                f"{self._display_name} is or contains the current folder: change {spell('--out')}"
             )
 
     def _check_output(self) -> None:

@@ -40,6 +40,7 @@ from laminar.io.naming import (
     is_values,
     partition_of,
 )
+from laminar.support.option_names import spell
 
 _log = logging.getLogger(__name__)
 
@@ -107,7 +108,7 @@ def check_replaceable(
             what = "contains the incomplete output of a killed run"
         elif resume and foreign is None:
             what = "contains a complete output: nothing is left to resume"
-        raise OutputError(f"{place} exists and {what} (see --overwrite)")
+        raise OutputError(f"{place} exists and {what} (see {spell('--overwrite')})")
 
 
 def check_table_folder(place: object, names: Collection[str]) -> None:
@@ -115,7 +116,8 @@ def check_table_folder(place: object, names: Collection[str]) -> None:
     top_level = {name.partition("/")[0] for name in names}
     if top_level and top_level.isdisjoint([IN_A_TABLE, DELTA_LOG]):
         raise OutputError(
-            f"{place} exists and is not empty, and no table refers to it: change or omit --out"
+            f"{place} exists and is not empty, and no table refers to it: change or omit "
+            f"{spell('--out')}"
         )
 
 

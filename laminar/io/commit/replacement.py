@@ -12,6 +12,7 @@ from functools import cache
 from typing import Any, Final, TypeAlias
 
 from laminar.errors import OutputError
+from laminar.support.option_names import spell
 
 EMPTY: Final = -1
 """The version of a table that does not exist, or has no snapshot."""
@@ -87,7 +88,8 @@ def replaced_files(
         if file.is_data and not fields <= _fields(file.partition):
             raise OutputError(
                 f"{file.name} has an earlier partition spec, and may mix rows of replaced "
-                "partitions with others: rewrite the whole table once, with --replace-rows"
+                "partitions with others: rewrite the whole table once, with "
+                f"{spell('--replace-rows')}"
             )
     return files
 

@@ -22,6 +22,7 @@ from laminar.io.location import display_name
 from laminar.io.naming import PENDING, is_part, is_table_folder
 from laminar.io.target import File, Target
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.option_names import spell
 
 _HEADER: Final = "laminar pending 1"
 
@@ -57,7 +58,8 @@ def commit_to_table(
     if earlier_files - orphans and not (target.writing.replaces or is_table_folder(target.out)):
         notes.append(
             f"warning: an earlier run has also written to {out}, and this run has appended to its "
-            "rows: --replace-only makes a retry safe, and omitting --out avoids this warning"
+            f"rows: {spell('--replace-only')} makes a retry safe, and omitting {spell('--out')} "
+            "avoids this warning"
         )
     return tuple(notes)
 

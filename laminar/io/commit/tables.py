@@ -27,6 +27,7 @@ from laminar.io.target import File, Target
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.backoff import backoff_s
 from laminar.support.extras import missing_extra
+from laminar.support.option_names import spell
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -132,8 +133,8 @@ def open_table(target: Target) -> Table | None:
         table.check_folder(target.out)
     if target.writing.replace_partitions and not table.writing.partition_by:
         raise OutputError(
-            f"{target.writing.table} is not partitioned, so --replace-partitions would replace all "
-            "of its rows: use --replace-rows for that"
+            f"{target.writing.table} is not partitioned, so {spell('--replace-partitions')} would "
+            f"replace all of its rows: use {spell('--replace-rows')} for that"
         )
     table.writing.check_named_partition()
     return table
@@ -163,7 +164,9 @@ def as_stored(schema: pa.Schema, table: Table, target: Target) -> pa.Schema:
         if column.function.startswith(ICEBERG):
             written.discard(column.name)
             if column.source not in written:
-                raise OutputError(f"{name} is partitioned by {column.source!r}: add it to --select")
+                raise OutputError(
+                    f"{name} is partitioned by {column.source!r}: add it to {spell('--select')}"
+                )
     with table_errors(target.writing):
         wanted = table.schema_for(without(schema, set(schema.names) - written))
     return fit(schema, written, wanted, name)

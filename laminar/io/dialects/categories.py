@@ -12,6 +12,7 @@ import pyarrow as pa
 from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
 from laminar.io.nested import Field, FieldPath, children, logical_children, tag, walk
+from laminar.support.option_names import spell_select
 
 Categories: TypeAlias = Mapping[FieldPath, Any]
 """The distinct dictionary values of a file's leaves, each an Arrow array in dictionary order."""
@@ -102,7 +103,7 @@ def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> An
             raise InputError(
                 f"column {name!r} has other categories in {differing} than in {first}, and the "
                 f"inputs disagree on the order of {error.args[1][0]!r} and {error.args[1][1]!r}: "
-                "give all files the same categories, or omit the column with --select"
+                f"give all files the same categories, or omit the column with {spell_select()}"
             ) from None
     fits = len(_union(list(arrays.values()), kind)) <= _capacity(kind)
     index = kind.index_type if fits else wide_index(kind)

@@ -18,6 +18,7 @@ from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
 from laminar.io.dialects import geo, hugging_face, int96, logical_types, pandas, spark
 from laminar.io.nested import Field, FieldPath, map_fields, tag, walk, with_tag
+from laminar.support.option_names import spell_select
 
 FIELD_ID: Final = b"PARQUET:field_id"
 LENGTH_MAX: Final = b"laminar:length_max"
@@ -159,7 +160,8 @@ def _merge_fields(schema: pa.Schema, files: Mapping[str, pa.Schema], notes: list
                 first, second, *_ = values.values()
                 raise InputError(
                     f"column {'.'.join(path)!r} has different {_MEANINGS[key]} in {first} and "
-                    f"{second}: process these files separately, or omit the column with --select"
+                    f"{second}: process these files separately, or omit the column with "
+                    f"{spell_select()}"
                 )
             elif key != int96.KEY:
                 dropped.add(key)

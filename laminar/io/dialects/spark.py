@@ -11,6 +11,7 @@ import pyarrow.compute as pc
 from laminar.errors import InputError
 from laminar.io.dialects.logical_types import is_variant, name_of
 from laminar.io.nested import Field, children, is_bytes, is_text, leaves, storage
+from laminar.support.option_names import spell_select
 
 SCHEMA: Final = b"org.apache.spark.sql.parquet.row.metadata"
 VERSION: Final = b"org.apache.spark.version"
@@ -139,7 +140,7 @@ def _agreed(field: Field, stated: Mapping[str, Any]) -> Any:
             raise InputError(
                 f"Spark's type for column {field.name!r} is {value or 'the default'} in {first}, "
                 f"but {other or 'the default'} in {file}: process these files separately, or omit "
-                "the column with --select"
+                f"the column with {spell_select()}"
             )
     return value
 

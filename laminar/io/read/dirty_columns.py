@@ -26,6 +26,7 @@ from laminar.io.read.text.csv_types import (
     counterparts,
     settle,
 )
+from laminar.support.option_names import spell
 
 ATTEMPTS_MAX: Final = 32
 """The most sets of text columns that are tried in the order of their size."""
@@ -242,7 +243,7 @@ def without_dirty_columns(
         else:
             notes.append(
                 f"column {names[key]!r} has the type of the files that are read; with the skipped "
-                "files it would be text: --csv-types fixes its type"
+                f"files it would be text: {spell('--csv-types')} fixes its type"
             )
     cleaned = []
     for fact in facts:
@@ -275,8 +276,8 @@ def fallback_notes(facts: Sequence[FileFacts]) -> list[str]:
 
 def _text_note(name: str, cause: str) -> str:
     return (
-        f"column {name!r} is text, so '9' sorts after '10', because {cause}: "
-        "cast it, or set its type with --csv-types"
+        f"column {name!r} is text, so '9' sorts after '10', because {cause}: cast it, or set its "
+        f"type with {spell('--csv-types')}"
     )
 
 

@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 from laminar.errors import InputError
 from laminar.io.hive import keys_of, outer_keys
-from laminar.io.location import below, is_uri, shown_name
+from laminar.io.location import below, shown_name
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.listing import (
@@ -42,6 +42,8 @@ from laminar.io.read.sources import (
 from laminar.io.read.tables import iceberg_versions
 from laminar.io.read.tables.opening import guarded, open_version
 from laminar.io.read.tables.versions import TableKind, TableVersion
+from laminar.support.option_names import spell
+from laminar.support.paths import absolute_path, is_uri
 from laminar.support.redaction import without_secrets
 
 WILDCARD: Final = re.compile(r"[*?\[]")
@@ -316,7 +318,8 @@ class _Search:
         name, size, kind = place.name_of(path), place.listing.size(path), self._kinds.of(path)
         if kind is None:
             raise InputError(
-                f"{name}: unknown file format (supported: {_KNOWN}): specify it with --input-format"
+                f"{name}: unknown file format (supported: {_KNOWN}): specify it with "
+                f"{spell('--input-format')}"
             )
         try:
             name.encode()
@@ -487,5 +490,5 @@ def _leads_back(path: str, entry: Entry) -> bool:
     """Whether a path is a link to a folder that it passes through."""
     if not (entry.is_link and entry.is_folder):
         return False
-    parents = PurePosixPath(os.path.abspath(path)).parents
+    parents = PurePosixPath(absolute_path(path)).parents
     return os.path.realpath(path) in map(os.path.realpath, parents)

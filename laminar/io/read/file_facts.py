@@ -11,7 +11,7 @@ import pyarrow as pa
 from laminar.errors import InputError
 from laminar.io.dialects.categories import Categories
 from laminar.io.hive import Keys
-from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.memory_budget import out_of_memory
 from laminar.io.read.plan import TableScan
 from laminar.io.read.sources import Ranges, SourceFile, reason
 from laminar.io.read.text.csv_hints import Hint
@@ -123,7 +123,7 @@ def unreadable(source_name: str, kind: str, error: BaseException) -> InputError:
     if "CRC checksum verification failed" in str(error):
         return damaged(source_name)
     if isinstance(error, MemoryError):
-        return InputError(f"{source_name}: {OUT_OF_MEMORY}: {reason(error)}")
+        return InputError(f"{source_name}: {out_of_memory(reason(error))}")
     return InputError(f"{source_name}: not readable as {kind}: {reason(error)}")
 
 

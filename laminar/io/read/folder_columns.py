@@ -18,6 +18,7 @@ from laminar.io.read.file_facts import FileFacts, row_bytes_of
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_types import type_named
 from laminar.io.schema_union import widest
+from laminar.support.option_names import spell
 
 Values: TypeAlias = Mapping[str | None, str]
 """The distinct values of a folder column, each with a file that has it."""
@@ -48,7 +49,9 @@ def with_folders(
     rules = facts[0].source.rules
     inferred = hive.columns_of(files, rules)
     for name in given.keys() - inferred.names:
-        raise InputError(f"--folder-types names {name!r}, but no partition folder defines it")
+        raise InputError(
+            f"{spell('--folder-types')} names {name!r}, but no partition folder defines it"
+        )
     table = next((fact.source.schema for fact in facts if fact.source.schema is not None), None)
     schemas = _schemas(facts)
     recorded = list(map(hive.recorded_types, schemas)) if inferred and rules.since_0_3 else []
@@ -92,7 +95,7 @@ def with_folders(
 def _given_type(name: str, type_name: str, values: Values) -> pa.DataType:
     kind = type_named(type_name, "--folder-types")
     if mismatch := _mismatch(values, kind):
-        raise InputError(f"{mismatch}: change --folder-types {name}={type_name}")
+        raise InputError(f"{mismatch}: change {spell('--folder-types')} {name}={type_name}")
     return kind
 
 
@@ -169,7 +172,7 @@ def _partition_keys(
         if having and is_outer and not differs and name not in named:
             notes.append(
                 f"the folder {name}=… is above the data set and adds no column "
-                "(--folder-types adds it)"
+                f"({spell('--folder-types')} adds it)"
             )
             for number in having:
                 del found[number][name]

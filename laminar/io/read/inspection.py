@@ -22,6 +22,7 @@ from laminar.io.read.text.json_types import majorities, odd_field
 from laminar.io.read.text.long_records import PROCESS_LOCK, long_record_guard
 from laminar.io.read.text.records import EmptyFileError
 from laminar.storage.cloud.request_threads import all_results
+from laminar.support.option_names import spell
 from laminar.support.task_clock import waiting_for_store
 
 INSPECTION_THREADS: Final = 8
@@ -122,7 +123,9 @@ def check_report_path(report: str | None, inputs: Iterable[str]) -> None:
         root = _resolved(given)
         inside = path.is_relative_to(root) and not any(map(is_hidden, path.relative_to(root).parts))
         if inside or (path.match(str(root)) and not is_hidden(path.name)):
-            raise ConfigError(f"--bad-rows {report} is part of the input {given}: use another path")
+            raise ConfigError(
+                f"{spell('--bad-rows')} {report} is part of the input {given}: use another path"
+            )
 
 
 def _resolved(name: str) -> PurePosixPath:

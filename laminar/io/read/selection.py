@@ -28,6 +28,7 @@ from laminar.io.read.text.csv_types import best
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.bounds import Known
 from laminar.storage.cloud.request_threads import all_results
+from laminar.support.option_names import spell
 
 SAMPLES_MAX: Final = 8
 """The most extra files that are opened to find the type of a column that has only nulls."""
@@ -220,7 +221,9 @@ def _with_rows_of(alone: FileFacts | None, together: FileFacts) -> FileFacts:
 
 def _partial_note(skipped: Sequence[SourceFile]) -> str:
     formats = sorted({file.format for file in skipped}.intersection(_TEXT_FORMATS))
-    remedy = f"--{formats[0]}-types declares them" if formats else "--union-by-name opens all files"
+    remedy = f"{spell('--union-by-name')} opens all files"
+    if formats:
+        remedy = spell(f"--{formats[0]}-types") + " declares them"
     return (
         f"the {len(skipped):,} skipped files are not fully examined, so columns may have other "
         f"types when all files are read: {remedy}"

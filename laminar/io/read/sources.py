@@ -15,13 +15,14 @@ import pyarrow.fs as pafs
 
 from laminar.errors import InputError
 from laminar.io.hive import Keys, keys_of
-from laminar.io.location import absolute_path, is_uri
 from laminar.io.naming import BLOCK
 from laminar.io.read.plan import Rules, SourceFormat
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
 from laminar.storage.cloud.failures import by_words, with_remedy
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.option_names import spell
+from laminar.support.paths import absolute_path, is_uri
 from laminar.support.redaction import with_escaped_password
 
 T = TypeVar("T")
@@ -274,7 +275,7 @@ class Kinds:
         ]
         more = ", …" if len(self._unknown) > KINDS_LISTED_MAX else ""
         left = f"skipped files of unknown format: {', '.join(kinds)}{more}"
-        return (f"{left} (--input-format sets their format)",)
+        return (f"{left} ({spell('--input-format')} sets their format)",)
 
 
 def format_of(name: str) -> SourceFormat | None:

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import ConfigError, OutputError
-from laminar.io.location import below, display_name, is_uri, location
+from laminar.io.location import below, display_name, location
 from laminar.io.naming import BLOCK
 from laminar.io.read.sources import create_folder, on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
@@ -23,6 +23,7 @@ from laminar.io.write.stream_files import BATCH_BYTES
 from laminar.io.write.uploads import open_sink, upload
 from laminar.storage.cloud.retries import mark_reached
 from laminar.support.forks import unless_forked
+from laminar.support.paths import absolute_path, is_uri
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +44,7 @@ def parent_of(out: str) -> str:
 @contextmanager
 def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     """A new hidden folder in ``parent``, deleted on exit."""
-    parent = parent if is_uri(parent) else os.path.abspath(parent)
+    parent = parent if is_uri(parent) else absolute_path(parent)
     folder = below(parent, f".laminar-{purpose}-{secrets.token_hex(8)}")
     with _writing(folder):
         on_filesystem(folder, create_folder)

@@ -15,6 +15,7 @@ from laminar.io.output_options import ICEBERG, Derived
 from laminar.io.schema import check_columns
 from laminar.io.write import iceberg_transforms
 from laminar.partition.gather import no_rows
+from laminar.support.option_names import spell
 
 
 def with_derived(schema: pa.Schema, columns: Sequence[Derived], where: str) -> pa.Schema:
@@ -25,9 +26,12 @@ def with_derived(schema: pa.Schema, columns: Sequence[Derived], where: str) -> p
     check_columns(schema, [column.source for column in columns], where)
     for column in columns:
         if column.name in schema.names:
-            remedy = f"use --partition-by {column.name} to keep its values, or choose another name"
+            remedy = (
+                f"use {spell('--partition-by')} {column.name} to keep its values, or choose "
+                "another name"
+            )
             if column.function.startswith(ICEBERG):  # the table's spec has chosen the name
-                remedy = "rename it, or omit it with --select"
+                remedy = f"rename it, or omit it with {spell('--select')}"
             raise InputError(f"{column}: {where} already has this column; {remedy}")
         kind = _evaluate(column, no_rows(schema.field(column.source).type)).type
         schema = schema.append(pa.field(column.name, kind))

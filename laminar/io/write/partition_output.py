@@ -29,6 +29,7 @@ from laminar.io.write.writers import (
     open_partition,
     write_errors,
 )
+from laminar.support.option_names import spell
 
 FILES_MAX: Final = 100_000
 """The limit per partition. More indicate a mistake, such as partitioning by a unique column."""
@@ -185,7 +186,7 @@ class PartitionOutput:
         if len(self._written) == FILES_MAX:
             raise OutputError(
                 f"more than {FILES_MAX:,} files for one partition: use columns with fewer values "
-                "in --partition-by, or a larger --file-size"
+                f"in {spell('--partition-by')}, or a larger {spell('--file-size')}"
             )
         self._place = self._within + name
         file = self._files.create(self._place)

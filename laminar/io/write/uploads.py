@@ -7,8 +7,8 @@ from typing import IO, Any, Final
 
 import pyarrow as pa
 
-from laminar.io.location import absolute_path
 from laminar.io.read.sources import local_path, on_filesystem
+from laminar.support.paths import absolute_path
 
 COPY_BYTES: Final = 32 << 20
 """Arrow queues parts in memory without a limit, so each such step is flushed."""

@@ -24,7 +24,7 @@ from laminar.errors import OutputError
 from laminar.io.allocators import release_freed_memory
 from laminar.io.dialects.logical_types import is_ordered, name_of
 from laminar.io.dialects.metadata import for_file
-from laminar.io.memory_budget import OUT_OF_MEMORY
+from laminar.io.memory_budget import out_of_memory
 from laminar.io.nested import FieldPath, children, leaf_count, leaves, map_child_arrays, walk
 from laminar.io.output_options import OutputFormat
 from laminar.io.read.sources import reason
@@ -39,6 +39,7 @@ from laminar.io.write.used_categories import (
     with_large_dictionaries,
     with_used_categories,
 )
+from laminar.support.option_names import spell
 
 INT64_DIGITS: Final = 18
 """Decimals of up to this precision fit in 64 bits."""
@@ -174,7 +175,7 @@ def write_errors(file: object) -> Iterator[None]:
     except (pa.ArrowException, OSError) as error:
         cause = reason(error)
         if isinstance(error, MemoryError):
-            cause = f"{OUT_OF_MEMORY}: {cause}"
+            cause = out_of_memory(cause)
         raise OutputError(f"cannot write {file}: {cause}") from error
 
 
@@ -435,7 +436,9 @@ def check_writable(
     """
     is_available: Any = pa.Codec.is_available
     if codec != "none" and not is_available(codec):
-        raise OutputError(f"this pyarrow was built without {codec}: choose another --compression")
+        raise OutputError(
+            f"this pyarrow was built without {codec}: choose another {spell('--compression')}"
+        )
     written = written_schema(logical, dictionaries, output_format, codec)
     changes = dict(changed_fields(logical, written))
     for path, field in walk(logical if output_format == "arrow" else ()):

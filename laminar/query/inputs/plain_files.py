@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from laminar.io.dialects import thrift
-from laminar.io.location import absolute_path
 from laminar.io.read.access.input_file import planned_size
 from laminar.io.read.parquet.footer import with_trailer
 from laminar.io.read.plan import Split
 from laminar.io.read.sources import local_path
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
+from laminar.support.paths import absolute_path
 
 
 def write_placeholders(table: Table, engine: Engine) -> None:

@@ -22,6 +22,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan import scans
 from laminar.query.plan.fields import Kind
 from laminar.query.script import shared_name
+from laminar.support.option_names import spell
 
 TABLES_FOLDER: Final = "tables"
 _SHARED_FOLDER: Final = "shared"
@@ -75,6 +76,6 @@ def writing_to(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise SpillError(
-            f"cannot write to {path.parent}: {error}; set --spill-dir to a larger disk, or add "
-            "workers"
+            f"cannot write to {path.parent}: {error}; set {spell('--spill-dir')} to a larger disk, "
+            "or add workers"
         ) from error

@@ -46,6 +46,7 @@ from laminar.query.inputs.widest_rows import RowGroup, widest_row_group
 from laminar.query.memory import split_batch
 from laminar.query.plan import operators as ops
 from laminar.query.plan.scans import ScannedFile
+from laminar.support.option_names import spell
 from laminar.support.units import plural
 
 FILE_COLUMN: Final = "file of the row"
@@ -111,7 +112,9 @@ class Table:
         table = cls(number, name, spec, plan, files, facts_by_source, facts[0].from_folders)
         for column, times in Counter(table.schema.names).items():
             if times > 1:
-                raise InputError(f"it has {times} columns named {column!r}: --select other columns")
+                raise InputError(
+                    f"it has {times} columns named {column!r}: {spell('--select')} other columns"
+                )
         is_plain = spec.reading.where is None and are_plain(files, table.schema, facts_by_source)
         return replace(table, is_plain=is_plain)
 

@@ -42,6 +42,7 @@ from laminar.query.tasks.slicing import Slice, slice_plan
 from laminar.query.tasks.table_scans import BoundScan, TableScan
 from laminar.query.worker.feeds import Feed, Fetch, VerifyKeys
 from laminar.query.worker.tasks import BoundPlan, Task
+from laminar.support.option_names import spell
 
 SERIAL_ROWS_MAX: Final = 1 << 20
 """Up to this ``LIMIT``, a single task reads the first rows of an input."""
@@ -169,8 +170,9 @@ class TaskBuilder:
             if size > self.memory.engine_bytes:
                 raise QueryError(
                     f"stage {self.stage.number}: out of memory in a window function whose frame "
-                    f"ends with its partition, which has {size >> 20:,} MiB: raise --memory-limit, "
-                    "or --partitions unless one key has most of the rows; or join with a GROUP BY"
+                    f"ends with its partition, which has {size >> 20:,} MiB: raise "
+                    f"{spell('--memory-limit')}, or {spell('--partitions')} unless one key has "
+                    "most of the rows; or join with a GROUP BY"
                 )
 
     def _broadcast_bytes(self) -> int:

@@ -33,7 +33,6 @@ from laminar.batch.exchange.shares import Portion
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.task_sizes import split_evenly
 from laminar.batch.worker.partitioned_input import verified_keys
-from laminar.io.location import absolute_path
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
@@ -48,6 +47,7 @@ from laminar.query.worker.output_steps import filled
 from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.storage.cloud.names import is_remote
+from laminar.support.paths import absolute_path
 
 if TYPE_CHECKING:
     from laminar.batch.worker.attempt import Attempt

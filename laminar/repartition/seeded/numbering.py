@@ -12,9 +12,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from urllib.parse import unquote
 
-from laminar.io.location import display_name, is_uri
+from laminar.io.location import display_name
 from laminar.io.naming import BLOCK, natural_key
 from laminar.io.read.plan import Plan, Split
+from laminar.support.paths import is_uri
 
 
 def in_path_order(plan: Plan) -> Plan:

@@ -32,7 +32,7 @@ from laminar.partition.numbered_partitioner import PartitionNumbers, checked_num
 from laminar.shuffle.partitioned.routing import Routing
 
 Rows: TypeAlias = ArrowData | Iterable[ArrowData]
-Placing: TypeAlias = "PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]"
+Placing: TypeAlias = PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]
 """The partitions of the rows, or a function that returns them for each batch."""
 
 STEP_BYTES_MAX: Final = 64 << 20

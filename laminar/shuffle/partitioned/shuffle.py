@@ -12,18 +12,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 from threading import Lock
-from typing import Final, Self
+from typing import Final, Self, Unpack
 
 import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
-from laminar.arrow.buffer.partition_buffer import (
-    BufferPool,
-    PartitionBuffer,
-    SpillFolders,
-    check_no_spill_dir,
-)
+from laminar.arrow.buffer.partition_buffer import BufferPool, PartitionBuffer, check_no_spill_dir
 from laminar.arrow.codec import empty_batch, has_dictionaries, size_of
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
@@ -39,16 +34,15 @@ from laminar.errors import (
 from laminar.model import NodeId
 from laminar.net.tasks import leave
 from laminar.partition.fingerprint import Agreement
-from laminar.partition.hash_names import HashName
 from laminar.partition.numbered_partitioner import PartitionNumbers
 from laminar.partition.partitioner import Partitioner, Parts
-from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.failure_class import classified
+from laminar.shuffle.keywords import PartitionKeywords
 from laminar.shuffle.offload import advance, clean_up, in_thread, offload
 from laminar.shuffle.partitioned.bounded_input import BoundedInput, Rows
-from laminar.shuffle.partitioned.routing import Key, Routing
+from laminar.shuffle.retained.options import WriteOptions
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.messages import Data, End
 
@@ -72,29 +66,14 @@ class PartitionedShuffle:
         exchange: Callable[[Partitioner], Exchange],
         stall_warning_s: float,
         *,
-        by: Key | None,
         nodes: Sequence[str],
-        partitions: int | None,
-        memory_limit: int | str | BufferPool,
-        spill_dir: SpillFolders,
-        hash: HashName,  # noqa: A002
-        boundaries: pa.RecordBatch | pa.Table | None = None,
-        nulls: Nulls = "at_end",
         broadcast: bool = False,
         gather: str | None = None,
-        schema: pa.Schema | None = None,
+        **keywords: Unpack[PartitionKeywords],
     ) -> None:
-        routing = Routing(
-            node,
-            nodes,
-            by=by,
-            partitions=partitions,
-            hash=hash,
-            boundaries=boundaries,
-            nulls=nulls,
-            broadcast=broadcast,
-            gather=gather,
-        )
+        options = WriteOptions(**keywords)
+        routing = options.routing_over(node, nodes, broadcast=broadcast, gather=gather)
+        schema, memory_limit, spill_dir = options.schema, options.memory_limit, options.spill_dir
         check_schema_argument(schema)
         self._routing, self._schema = routing, schema
         if not isinstance(memory_limit, BufferPool):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Self
 
 import pyarrow as pa
@@ -52,17 +52,24 @@ class WriteOptions(NamedTuple):
     def routing(self) -> Routing:
         """Build the routing that assigns rows to partitions. Raises ``ConfigError``."""
         is_unpartitioned = self.by is None and self.partition is None
+        broadcast = is_unpartitioned and self.partitions in (None, 1)
         # The fingerprint includes the node's name, so every writer uses the same placeholder.
+        return self.routing_over(NodeId("holder"), ["holder"], broadcast=broadcast, gather=None)
+
+    def routing_over(
+        self, node: NodeId, nodes: Sequence[str], *, broadcast: bool, gather: str | None
+    ) -> Routing:
+        """Build the routing of ``node`` in a shuffle among ``nodes``. Raises ``ConfigError``."""
         return Routing(
-            NodeId("holder"),
-            ["holder"],
+            node,
+            nodes,
             by=self.by,
             partitions=self.partitions,
             hash=self.hash,
             boundaries=self.boundaries,
             nulls=self.nulls,
-            broadcast=is_unpartitioned and self.partitions in (None, 1),
-            gather=None,
+            broadcast=broadcast,
+            gather=gather,
         )
 
 

@@ -291,11 +291,6 @@ class RetainedOutputs:
         self, name: str, nodes: Iterable[NodeId] = (), store: StorePath | None = None
     ) -> None:
         """Free a shuffle here, on other ``nodes`` and in a ``store``."""
-        if not isinstance(name, str):
-            raise ConfigError(
-                f"drop_shuffle takes the name of a shuffle, got {type(name).__name__}; to drop one "
-                "output, call drop_output"
-            )
         place = None if store is None else StoreFolder.of(store, name)
         await self._free(self.store.list_outputs(name))
         if place is not None:

@@ -26,10 +26,7 @@ INTERRUPTED_CLEAN_UP_S: Final = 3.0
 
 def begin(store: OutputStore, name: str, options: WriteOptions, *, is_sorted: bool) -> Output:
     """Register a new output. The rows of a copy or a merge are sorted by partition."""
-    owner: object = options.owner
-    if not isinstance(owner, str | None):
-        raise ConfigError(f"owner must be the id of a node, got {type(owner).__name__}")
-    place = options.store
+    owner, place = options.owner, options.store
     if place is None:
         pool = store.pool(options.memory_limit, options.spill_dir)
         return store.begin(name, pool, None if owner is None else node_id(owner))

@@ -19,7 +19,6 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import CorruptObjectError, NotDurableError, NotFoundError, StoreError
-from laminar.storage.collapsed_uri import check_not_collapsed
 from laminar.storage.local.disk import failing_as
 from laminar.storage.store import Data, check_name, check_same, is_name, parts_of
 from laminar.support.durable import sync_folder
@@ -37,7 +36,6 @@ class FolderStore:
     """
 
     def __init__(self, path: str | Path) -> None:
-        check_not_collapsed(str(path), "the store")
         self._path = Path(path).absolute()
         self._unfinished = self._path / _UNFINISHED
         self._made: set[Path] = set()

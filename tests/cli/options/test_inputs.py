@@ -5,6 +5,7 @@ from laminar.cli.main import build_parser
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.support.option_names import spelling
 
 
 def reading(*options):
@@ -59,6 +60,7 @@ def test_all_options():
         (("--csv-delimiter", ""), "one ASCII character"),
     ],
 )
+@spelling(as_flags=True)
 def test_invalid_options_are_refused(options, message):
     with pytest.raises(ConfigError, match=message):
         reading(*options)

@@ -217,7 +217,7 @@ def test_a_table_that_is_replaced_during_a_run_fails_the_job(target, staging):
     [
         ({"version": "v"}, "pass key too"),
         ({"key": []}, "at least one key"),
-        ({"key": 1}, "must name different columns"),
+        ({"key": 1}, "key must be text or a list"),
         ({"key": "k", "deleted": "k"}, "must name different columns"),
         ({"key": "k", "rejected": flow.parquet("out")}, "rejected must be text or a path"),
     ],

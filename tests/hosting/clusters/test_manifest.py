@@ -11,6 +11,7 @@ import pytest
 
 from laminar.cli.main import build_parser, main
 from laminar.io.read.text.csv_hints import options_for
+from laminar.support.option_names import spelling
 
 yaml = pytest.importorskip("yaml", reason="NOT TESTED: pip install pyyaml")
 
@@ -71,6 +72,7 @@ def test_credentials_in_arguments_are_only_in_a_secret(capsys):
     assert "s3://" not in json.dumps(job)
 
 
+@spelling(as_flags=True)
 def test_a_suggested_option_is_quoted_for_the_shell():
     for name in ("plain", "it's $HOME", "a\\b", "'\""):
         batch = pa.record_batch({name: ["1.5", "Infinity"]})

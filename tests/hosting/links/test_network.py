@@ -52,7 +52,7 @@ def test_a_job_can_ask_for_the_records_of_tls(encryption, large_records):
     [
         ({"wire_compression": "gzip"}, "one of auto, none, lz4, zstd"),
         ({"ports": "9100-9000"}, "like 9000-9100"),
-        ({"ports": 9000}, "must be a string"),
+        ({"ports": 9000}, "ports must be text"),
         ({"ports": "9000"}, "too narrow"),
         ({"interface": "no-such0"}, "no network interface 'no-such0'"),
         ({"encryption": None}, "True or False"),

@@ -39,7 +39,7 @@ def test_partitions_follow_the_spec(catalog, tmp_path):
     table.update_spec().add_field("id", "bucket[2]", "b").add_field("s.c", "identity", "c").commit()
     with pytest.raises(OutputError, match="partitioned by its own spec"):
         copy(tmp_path / "in.parquet", tmp_path / "out", table=TABLE, partition_by=("id",))
-    with pytest.raises(OutputError, match="is partitioned by 's': add it to --select"):
+    with pytest.raises(OutputError, match="is partitioned by 's': add it to `select`"):
         copy(tmp_path / "in.parquet", tmp_path / "out", table=TABLE, select=("id",))
     copy(tmp_path / "in.parquet", tmp_path / "out", table=TABLE)
     assert table.refresh().scan().to_arrow().sort_by("id").to_pylist() == rows.to_pylist()

@@ -122,7 +122,7 @@ def test_a_time_partition_of_iceberg_is_named_as_it_is_displayed(catalog, transf
     assert sorted(table.refresh().scan().to_arrow()["id"].to_pylist()) == sorted([2, *left])
 
 
-@pytest.mark.parametrize("value", [{}, {"a": [1, 2]}, {"a": 1.5}, "a=1", ["a"], "2026-03-01"])
+@pytest.mark.parametrize("value", [{}, {"a": [1, 2]}, {"a": 1.5}, "a=1", ["a"], 2026, "2026-03-01"])
 def test_anything_but_one_partition_is_refused(tmp_path, value):
     with pytest.raises(ConfigError, match="one value per column"):
         laminar.run_shuffle(DAYS, out=tmp_path, partition_by="a", replace_partitions=value)

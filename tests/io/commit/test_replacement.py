@@ -198,14 +198,14 @@ def test_files_of_an_earlier_iceberg_spec_are_replaced_only_if_it_is_finer(catal
     table = catalog.create_table("shop.t", rows.schema)
     options = {"table": "iceberg:lake.shop.t", "replace_partitions": True}
     pq.write_table(pa.table({"id": [9], "a": [1], "b": [1]}), source := tmp_path / "in.parquet")
-    with pytest.raises(OutputError, match=r"is not partitioned.*use --replace-rows"):
+    with pytest.raises(OutputError, match=r"is not partitioned.*use `replace_rows`"):
         copy(source, tmp_path / "0", **options)
     table.update_spec().add_identity("a").add_identity("b").commit()
     table.append(rows)
     table.update_spec().remove_field("b").commit()
     copy(source, tmp_path / "1", **options)  # the finer partitions lie within the new one
     table.refresh().update_spec().add_field("id", "bucket[2]", "bucket").commit()
-    with pytest.raises(OutputError, match=r"committed nothing: .*earlier partition spec.*-rows$"):
+    with pytest.raises(OutputError, match=r"committed nothing: .*earlier partition spec.*_rows`$"):
         copy(source, tmp_path / "2", **options)
     assert sorted(table.refresh().scan().to_arrow()["id"].to_pylist()) == [3, 9]
 
@@ -282,7 +282,7 @@ def test_a_folder_counts_the_rows_that_it_replaces(extension, tmp_path):
 
 
 def test_a_derived_column_that_the_input_has_is_refused_with_its_name(lake):
-    with pytest.raises(InputError, match="use --partition-by day to keep its values"):
+    with pytest.raises(InputError, match="use `partition_by` day to keep its values"):
         copy(lake, lake.parent / "out", partition_by=("date(id) as day",))
 
 

@@ -137,17 +137,17 @@ def test_incompatible_delta_targets_are_refused(lake):
     DeltaTable(str(lake)).alter.add_constraint({"some": "id >= 0"})
     with pytest.raises(OutputError, match=r"has delta\.constraints\.some, which Laminar cannot"):
         plan(rows, lake, partition_by=("day",))
-    with pytest.raises(OutputError, match="the files of a Delta table are in its folder: --out"):
+    with pytest.raises(OutputError, match="the files of a Delta table are in its folder: `out`"):
         open_table(job(lake.parent / "out", f"delta:{lake}2").target)
 
 
 def test_invalid_table_options_are_refused(lake):
     for table in ("lake", "delta:", "iceberg:orders", "hudi:x"):
         with pytest.raises(
-            ConfigError, match="--table must be delta:FOLDER, delta:URI or iceberg:"
+            ConfigError, match="`table` must be delta:FOLDER, delta:URI or iceberg:"
         ):
             job(lake / "1", table)
-    with pytest.raises(ConfigError, match="--replace-rows requires --table"):
+    with pytest.raises(ConfigError, match="`replace_rows` requires `table`"):
         job(lake / "1", None, replace_rows=True)
     with pytest.raises(ConfigError, match="may still refer to files of an earlier output"):
         job(lake / "1", f"delta:{lake}", append=True)

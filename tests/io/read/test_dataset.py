@@ -31,7 +31,7 @@ def test_folder_types_override_inference_and_are_checked(tmp_path):
     make(tmp_path, "a=007/b=300")
     table, _ = read(tmp_path, folder_types={"a": "bigint", "b": "text"}, where="a = 7")
     assert table.to_pylist() == [{"id": 0, "a": 7, "b": "300"}]
-    with pytest.raises(InputError, match="'300' is not int8: change --folder-types b=tinyint"):
+    with pytest.raises(InputError, match="'300' is not int8: change `folder_types` b=tinyint"):
         read(tmp_path, folder_types={"b": "tinyint"})
     with pytest.raises(InputError, match="no partition folder defines it"):
         read(tmp_path, folder_types={"id": "int"})

@@ -46,7 +46,7 @@ def test_a_csv_column_is_matched_if_its_values_fit(tmp_path, text, expected):
 
 def test_separate_columns_require_a_union_and_can_be_selected(tmp_path):
     write(tmp_path, {"V": "x"}, {"v": 3})
-    with pytest.raises(InputError, match=r"'V' is only in the first .*--union-by-name"):
+    with pytest.raises(InputError, match=r"'V' is only in the first .*`union_by_name`"):
         read_as_job(tmp_path)
     rows = read_as_job(tmp_path, union_by_name=True, select=("id", "V"))[1]
     assert [row["V"] for row in rows] == ["x", None]

@@ -56,12 +56,12 @@ def test_files_of_unknown_kinds_are_counted(tree):
         kinds = Kinds()
         find_sources([given], kinds)
         (note,) = kinds.notes
-        assert "unknown format: 2 .txt, 1 without an extension, 1 .gz (--input-format" in note
+        assert "unknown format: 2 .txt, 1 without an extension, 1 .gz (`input_format`" in note
     kinds = Kinds("csv")
     found = find_sources([str(tree / "data" / "*")], kinds)
     assert {os.path.basename(file.name): file.format for file in found}["export"] == "csv"
     assert kinds.notes == ()
-    with pytest.raises(InputError, match=r"unknown file format .*: specify it with --input"):
+    with pytest.raises(InputError, match=r"unknown file format .*: specify it with `input_format`"):
         find_sources([str(tree / "data" / "export")])
 
 

@@ -35,7 +35,7 @@ def test_sort_keys_are_parsed_as_in_sql(text, key):
 
 
 def test_an_empty_sort_key_is_refused():
-    with pytest.raises(ConfigError, match="--sort-by must name one or more columns"):
+    with pytest.raises(ConfigError, match="`sort_by` must name one or more columns"):
         SortKey.parse(" ")
 
 

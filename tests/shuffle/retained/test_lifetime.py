@@ -171,7 +171,7 @@ def test_a_node_lists_handles_that_can_be_read():
         [listed] = a.list_outputs("t")
         assert listed.partition_bytes == outputs[2].partition_bytes
         assert b.read_shuffle(listed).read_all().sort_by("id") == table(50)
-        with pytest.raises(laminar.ConfigError, match="owner must be the id of a node"):
+        with pytest.raises(laminar.ConfigError, match="owner must be text"):
             a.write_shuffle("s", table(1), owner=b)
 
 

@@ -261,6 +261,6 @@ def test_a_merge_of_no_partitions_or_with_an_invalid_folder_is_refused():
         output = node.write_shuffle("s", table(9), by="id")
         with pytest.raises(laminar.ConfigError, match="selects no partition"):
             node.merge_outputs([output.select([])])
-        with pytest.raises(laminar.ConfigError, match="spill_dir must be a folder"):
+        with pytest.raises(laminar.ConfigError, match="spill_dir must be text or a path"):
             node.merge_outputs([output], spill_dir=[None])
         assert node.list_outputs() == [output]

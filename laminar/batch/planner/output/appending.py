@@ -29,6 +29,8 @@ from laminar.io.schema import without
 from laminar.io.sort_key import SortKey
 from laminar.io.write.writers import written_schema
 from laminar.partition.hash_partitioner import HashPartitioner
+from laminar.support.option_names import spell
+from laminar.support.paths import absolute_path
 
 SAMPLED_FILES: Final = 32
 SAMPLED_ROWS: Final = 256
@@ -194,14 +196,14 @@ def check_files(spec: JobSpec, schema: pa.Schema, file_names: Sequence[str]) -> 
 def _check_file_name(spec: JobSpec, name: str) -> None:
     """Check the options that a file's path reveals: its format, hash and partition folders."""
     if not name.endswith(EXTENSION[spec.output_format]):
-        raise _mismatch_error(spec, name, "has a different --format")
+        raise _mismatch_error(spec, name, f"has a different {spell('--format')}")
     if hash_of(name) != spec.hash:
         raise _mismatch_error(
-            spec, name, f"was written with --hash {hash_of(name)}, not {spec.hash}"
+            spec, name, f"was written with {spell('--hash')} {hash_of(name)}, not {spec.hash}"
         )
     folder_columns = tuple(key for key, _ in keys_of(name))
     if folder_columns != spec.writing.partition_by:
-        raise _mismatch_error(spec, name, "does not match the --partition-by layout")
+        raise _mismatch_error(spec, name, f"does not match the {spell('--partition-by')} layout")
 
 
 def _check_partition_count(spec: JobSpec, file_names: Sequence[str]) -> None:
@@ -212,7 +214,8 @@ def _check_partition_count(spec: JobSpec, file_names: Sequence[str]) -> None:
     if spec.writing.partition_by and existing < expected:
         return  # with partition folders, some partitions may have no file
     raise OutputError(
-        f"cannot append to {Path(spec.out)}: it was written with --partitions {len(existing)}"
+        f"cannot append to {Path(spec.out)}: it was written with {spell('--partitions')} "
+        f"{len(existing)}"
     )
 
 
@@ -227,7 +230,7 @@ def _check_file_contents(
     if difference is not None and not _is_stored_as(spec, columns, file_schema):
         raise OutputError(
             f"cannot append to {out}: {name} {difference}: match its schema with "
-            "--select, --csv-types or --folder-types"
+            f"{spell('--select')}, {spell('--csv-types')} or {spell('--folder-types')}"
         )
     try:
         metadata.merged(file_schema, [(name, file_schema), ("the input", new_schema)])
@@ -243,7 +246,11 @@ def _check_file_contents(
     if partitioner is not None:
         other_partitions = set(partitioner.vnodes(rows).tolist()) - {partition_of(name)}
         if other_partitions:
-            raise _mismatch_error(spec, name, "was written with a different --by or --partitions")
+            raise _mismatch_error(
+                spec,
+                name,
+                f"was written with a different {spell('--by')} or {spell('--partitions')}",
+            )
 
 
 def _is_stored_as(spec: JobSpec, columns: pa.Schema, file_schema: pa.Schema) -> bool:
@@ -291,7 +298,7 @@ def _sample_file(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
 
 
 def _read_first_rows(path: Path) -> tuple[pa.Schema, pa.RecordBatch]:
-    path = path.absolute()  # pyarrow would expand a leading tilde
+    path = Path(absolute_path(path))  # pyarrow would expand a leading tilde
     first_batch: pa.RecordBatch | None = None
     if path.suffix == ".parquet":
         with pq.ParquetFile(path) as file:

@@ -8,8 +8,10 @@ from functools import cache
 
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import OutputError
-from laminar.io.location import display_name, is_uri
+from laminar.io.location import display_name
 from laminar.io.read.sources import format_of, local_path
+from laminar.support.option_names import spell
+from laminar.support.paths import is_uri
 
 
 def check_no_overlap(spec: JobSpec, input_files: Sequence[str]) -> None:
@@ -21,7 +23,9 @@ def check_no_overlap(spec: JobSpec, input_files: Sequence[str]) -> None:
     out = canonical_path(str(spec.out))
     report = spec.reading.bad_rows
     if report is not None and _is_inside(canonical_path(report), out):
-        raise OutputError(f"--bad-rows {report} is inside the output folder: use another path")
+        raise OutputError(
+            f"{spell('--bad-rows')} {report} is inside the output folder: use another path"
+        )
 
     if spec.writing.table is not None:  # the job only adds files to its output folder
         _check_output_outside_inputs(spec, out, exempt_input=_readable_target_table(spec))

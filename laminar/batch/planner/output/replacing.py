@@ -19,8 +19,9 @@ from laminar.io.commit.output_folder import locked_parts
 from laminar.io.commit.replacement import check_removable, in_partitions
 from laminar.io.commit.tables import load_table, table_errors
 from laminar.io.hive import Keys, keys_of
-from laminar.io.location import is_uri
 from laminar.io.schema import unpack_schema
+from laminar.support.option_names import spell
+from laminar.support.paths import is_uri
 
 
 def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
@@ -73,7 +74,7 @@ def replaced_partition(spec: JobSpec, file_names: Collection[str], schema: str) 
             if tuple(dict(keys_of(name))) != spec.writing.partition_by:
                 raise OutputError(
                     f"cannot replace a partition of {out}: {name} does not match the "
-                    "--partition-by layout: use the original options"
+                    f"{spell('--partition-by')} layout: use the original options"
                 )
         return spelled(named, folder_schema(out / name for name in existing))
 
@@ -81,12 +82,12 @@ def replaced_partition(spec: JobSpec, file_names: Collection[str], schema: str) 
 def _unread_rows_warning(spec: JobSpec, unread_rows: int) -> str:
     if spec.writing.replace_rows:
         replaced = spec.writing.table
-        flag = "--replace-rows"
-        remedy = "--replace-partitions keeps the partitions that the run does not write"
+        flag = spell("--replace-rows")
+        remedy = f"{spell('--replace-partitions')} keeps the partitions that the run does not write"
     else:
         replaced = f"its partitions in {spec.writing.table}"
-        flag = "--replace-partitions"
-        remedy = "read the table itself, with --where"
+        flag = spell("--replace-partitions")
+        remedy = f"read the table itself, with {spell('--where')}"
     noun = "rows" if unread_rows > 1 else "row"
     return (
         f"warning: the input is only a part of {replaced}, and {flag} also removes "
@@ -114,8 +115,8 @@ def _check_reads_whole_folders(spec: JobSpec, input_files: Container[str]) -> No
     for file, keys in partitions.items():
         if keys in read_partitions and file not in input_files:
             raise OutputError(
-                f"--replace-partitions would delete {file}, which the run does not read: use the "
-                "whole partition folder as the input"
+                f"{spell('--replace-partitions')} would delete {file}, which the run does not "
+                "read: use the whole partition folder as the input"
             )
 
 

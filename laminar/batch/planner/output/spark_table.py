@@ -11,7 +11,6 @@ The planner converts the types that Spark cannot read, and writes a statement fo
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Mapping
 from dataclasses import replace
@@ -33,6 +32,7 @@ from laminar.io.schema import selected, unpack_schema
 from laminar.io.write.column_names import collisions
 from laminar.partition.buckets import DECIMAL_DIGITS_MAX
 from laminar.storage.cloud.azure_account import DOMAIN, azure_place
+from laminar.support.paths import absolute_path
 
 _ARROW_TYPES_BY_SQL_TYPE: Final[dict[str, tuple[pa.DataType, ...]]] = {
     "BOOLEAN": (pa.bool_(),),
@@ -176,7 +176,7 @@ def _name_problems(fields: list[pa.Field[Any]]) -> dict[str, str]:
 def _hadoop_location(out: Path | str) -> str:
     """The output folder as Hadoop spells it, without credentials."""
     if isinstance(out, Path):
-        return f"file:{os.path.abspath(out)}"
+        return f"file:{absolute_path(out)}"
     scheme, _, path = display_name(out).partition("://")
     scheme = scheme.lower()
     path = unquote(path).rstrip("/")  # a Hadoop path is not encoded

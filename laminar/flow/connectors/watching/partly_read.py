@@ -11,11 +11,12 @@ from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import keys_of
-from laminar.io.location import below, is_uri
+from laminar.io.location import below
 from laminar.io.read.access.input_file import fingerprint
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import reason
 from laminar.state.snapshot import Json
+from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 
 

@@ -47,7 +47,7 @@ from laminar.flow.connectors.watching.watcher import FolderWatcher, Watcher
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.io.hive import Keys, columns_of, keys_of
 from laminar.io.input_options import InputOptions
-from laminar.io.location import below, display_name, is_uri
+from laminar.io.location import below, display_name
 from laminar.io.read.discovery import ICEBERG_METADATA, WILDCARD
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.listing import has_prefix
@@ -56,6 +56,7 @@ from laminar.io.read.plan import Rules
 from laminar.io.read.tables.opening import open_version
 from laminar.io.read.tables.versions import Version
 from laminar.state.snapshot import Json
+from laminar.support.paths import is_uri
 
 LISTED_MAX: Final = 32
 LISTED_WHEN_IDLE_MAX: Final = 2

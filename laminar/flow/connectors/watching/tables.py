@@ -26,12 +26,13 @@ from laminar.flow.connectors.watching.lanes import (
     lane_of,
     missing_since,
 )
-from laminar.io.location import below, display_name, is_uri
+from laminar.io.location import below, display_name
 from laminar.io.read.discovery import table_at
 from laminar.io.read.sources import Kinds, SourceFile, canonical_name
 from laminar.io.read.tables.opening import guarded, open_log
 from laminar.io.read.tables.versions import Commit, HistoryError, TableKind, TableLog, Version
 from laminar.state.snapshot import Json
+from laminar.support.paths import is_uri
 
 T = TypeVar("T")
 
@@ -236,7 +237,7 @@ class TableFollower:
         """The name of a file as the folder has it, whatever links lead there."""
         if is_uri(self._root):  # without the credentials, which may change
             return canonical_name(file.name).removeprefix(f"{canonical_name(self._root)}/")
-        if self._root.startswith("iceberg:") or "://" in file.name:
+        if self._root.startswith("iceberg:") or is_uri(file.name):
             return file.name.partition("?")[0]
         folder, name = os.path.split(file.name)
         inside = os.path.relpath(os.path.realpath(folder), os.path.realpath(self._location))

@@ -19,6 +19,7 @@ from laminar.flow.staging.databases.table import SqlTable
 from laminar.flow.staging.rejections import rejected_folder, write_rows
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.support.extras import missing_extra
+from laminar.support.paths import user_path
 
 _POSTGRES: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 _SQLITE: Final = "sqlite:///"
@@ -92,4 +93,4 @@ def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -
         raise ConfigError("url must start with postgresql://, or be the path of a SQLite file")
     from laminar.flow.staging.databases.sqlite import SqliteTable
 
-    return SqliteTable(os.path.abspath(os.path.expanduser(path)), names, changes)
+    return SqliteTable(user_path(path), names, changes)

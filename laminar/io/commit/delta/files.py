@@ -14,9 +14,10 @@ from laminar.errors import OutputError
 from laminar.io.commit.delta.schema import partition_value
 from laminar.io.commit.replacement import LiveFile, Partition
 from laminar.io.dialects.delta import arrow_schema
-from laminar.io.location import below, is_uri
+from laminar.io.location import below
 from laminar.io.read.parquet.footer import read_metadata
 from laminar.io.read.sources import plain_name
+from laminar.support.paths import is_uri
 
 _UNESCAPED: Final = "!$&'()+,/:;=@"
 """The punctuation that ``deltalake`` leaves as it is in the path of an action."""

@@ -42,7 +42,8 @@ from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import azure_place
 from laminar.storage.cloud.clients import delta_options
-from laminar.storage.collapsed_uri import check_not_collapsed
+from laminar.storage.store_paths import check_not_collapsed
+from laminar.support.option_names import spell
 
 
 class DeltaTable:
@@ -229,7 +230,11 @@ class DeltaTable:
             )
         self.is_append_only = metadata.configuration.get("delta.appendOnly", "").lower() == "true"
         if self.writing.replaces and self.is_append_only:
-            flag = "--replace-rows" if self.writing.replace_rows else "--replace-partitions"
+            flag = (
+                spell("--replace-rows")
+                if self.writing.replace_rows
+                else spell("--replace-partitions")
+            )
             raise OutputError(f"{self.folder} is append-only: omit {flag}")
 
     def _schema(self, schema: pa.Schema) -> Any:
@@ -293,7 +298,7 @@ class DeltaTable:
         relative = os.path.relpath(path, root)
         if store != other or relative.split("/")[0] in ("..", DELTA_LOG):
             raise OutputError(
-                f"the files of a Delta table are in its folder: --out {self.folder}/NAME"
+                f"the files of a Delta table are in its folder: {spell('--out')} {self.folder}/NAME"
             )
         return "" if relative == "." else f"{relative}/"
 

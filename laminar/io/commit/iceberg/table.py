@@ -39,6 +39,7 @@ from laminar.io.read.sources import local_path, plain_name
 from laminar.io.target import File
 from laminar.io.write import iceberg_transforms
 from laminar.storage.cloud.clients import iceberg_properties
+from laminar.support.option_names import spell
 from laminar.support.redaction import without_secrets
 
 FORMAT_VERSION_MAX: Final = 2
@@ -71,7 +72,7 @@ class IcebergTable:
             # PyIceberg reads a double from a manifest in single precision, and cannot select NaN.
             raise OutputError(
                 f"{name} has a floating-point partition field, whose values cannot be matched "
-                "exactly: use --replace-rows"
+                f"exactly: use {spell('--replace-rows')}"
             )
         if writing.replaces and writing.base_version is None:
             self.writing = replace(self.writing, base_version=self._version())
@@ -91,7 +92,9 @@ class IcebergTable:
         identities = {column.source for column in hidden if column.function == "iceberg:identity"}
         implied = identities.union(names)
         if not set(writing.partition_by) <= implied or not set(writing.derived) <= set(hidden):
-            raise OutputError(f"{name} is partitioned by its own spec: omit --partition-by")
+            raise OutputError(
+                f"{name} is partitioned by its own spec: omit {spell('--partition-by')}"
+            )
         named = named_folders(writing.named_partition, fields, self._table.schema())
         return replace(writing, partition_by=names, derived=tuple(hidden), named_partition=named)
 

@@ -21,6 +21,7 @@ from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with
 from laminar.io.read.parquet.footer import chunks_of, groups_of
 from laminar.io.read.parquet.page_headers import peek_page
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
+from laminar.support.option_names import spell_select
 
 DIRECT_ROWS_MIN: Final = 4096
 """Casting fewer rows is cheaper than parsing the footer again."""
@@ -190,7 +191,7 @@ class ParquetInput:
             except pa.ArrowInvalid as error:
                 raise InputError(
                     f"{problem} and values outside the years 1677 to 2262; no 64-bit timestamp "
-                    "holds both: round it to microseconds, or omit it with --select"
+                    f"holds both: round it to microseconds, or omit it with {spell_select()}"
                 ) from error
             field = target.field(name)
             if all(getattr(leaf.type, "unit", None) != "ns" for leaf in leaves([field])):

@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from laminar.errors import InputError
 from laminar.io.dialects.delta import arrow_schema
-from laminar.io.location import below, is_uri
+from laminar.io.location import below
 from laminar.io.nested import is_bytes, is_text
 from laminar.io.read.sources import (
     FieldIdentity,
@@ -28,6 +28,7 @@ from laminar.io.read.tables.delta_statistics import Statistics, has_right_text_s
 from laminar.io.read.tables.scan import pack_deleted
 from laminar.io.schema_union import wider
 from laminar.storage.cloud.clients import delta_options
+from laminar.support.paths import is_uri
 
 
 class DeltaVersion:

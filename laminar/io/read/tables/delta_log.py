@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator
 from functools import partial
 from typing import Any
 
-from laminar.io.location import below, is_uri
+from laminar.io.location import below
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.listing import remote_names
@@ -21,6 +21,7 @@ from laminar.io.read.sources import SourceFile, canonical_name, locate
 from laminar.io.read.tables.delta import DeltaVersion, file_name
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
 from laminar.storage.cloud.request_threads import side_by_side
+from laminar.support.paths import is_uri
 
 
 class DeltaLog:

@@ -22,7 +22,6 @@ from pyiceberg.transforms import IdentityTransform
 from pyiceberg.types import ListType, MapType
 
 from laminar.errors import InputError
-from laminar.io.location import absolute_path
 from laminar.io.nested import is_text
 from laminar.io.read.sources import (
     Deletes,
@@ -40,6 +39,7 @@ from laminar.io.read.where.bounds import ALL_NULL, is_ordered
 from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
 from laminar.storage.cloud.request_threads import side_by_side
 from laminar.storage.cloud.retries import with_catalog_retries
+from laminar.support.paths import absolute_path
 from laminar.support.redaction import without_secrets
 
 SNAPSHOTS_CACHED: Final = 16

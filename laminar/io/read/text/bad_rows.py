@@ -20,6 +20,7 @@ from laminar.errors import OutputError
 from laminar.io.location import shown_name
 from laminar.io.read.sources import local_path, on_filesystem, reason
 from laminar.io.read.text.records import Record
+from laminar.support.option_names import spell
 
 _START: Final = b'{"file": '
 
@@ -52,7 +53,8 @@ class BadRows:
                 with filesystem.open_input_stream(path) as existing:
                     if existing.read(len(_START)) not in (b"", _START):
                         raise OutputError(
-                            f"--bad-rows {name} exists and is not a report: choose another path"
+                            f"{spell('--bad-rows')} {name} exists and is not a report: choose "
+                            "another path"
                         )
             elif local_path(name) is not None:
                 filesystem.create_dir(os.path.dirname(path))
@@ -66,7 +68,9 @@ class BadRows:
             on_filesystem(name, check)
             on_filesystem(name, store)
         except (pa.ArrowException, OSError) as error:
-            raise OutputError(f"cannot write --bad-rows {name}: {reason(error)}") from error
+            raise OutputError(
+                f"cannot write {spell('--bad-rows')} {name}: {reason(error)}"
+            ) from error
 
     def close(self) -> None:
         """Delete the temporary file."""

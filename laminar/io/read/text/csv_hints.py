@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from laminar.io.location import shown_name
 from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, Types, fitting
+from laminar.support.option_names import spell, spell_select
 
 SAMPLE_ROWS: Final = 1_000
 COLUMNS_MAX: Final = 8
@@ -82,7 +83,7 @@ def _example_row(text: Any) -> int:
 def _option_for(name: str, text: Any, types: Types) -> str | None:
     compute: Any = pc
     if ANY_NUMBER in types:  # by the rules of an earlier release
-        return f"--csv-types {_for_shell(name)}=double"
+        return f"{spell('--csv-types')} {_for_shell(name)}=double"
     values = text[:SAMPLE_ROWS].drop_null()
     if not len(values):
         return None
@@ -91,16 +92,20 @@ def _option_for(name: str, text: Any, types: Types) -> str | None:
         return not compute.match_substring_regex(values, pattern).false_count
 
     if any(kind in types for kind in DATE_ORDERS.values()) or all_match(_DATE_AND_TIME):
-        return "--csv-date-order dmy or mdy"
+        return f"{spell('--csv-date-order')} dmy or mdy"
     marks = [mark for mark in ",' \u00a0\u202f" if compute.match_substring(values, mark).true_count]
-    options = [f"--csv-thousands {quote(mark)}" for mark in marks if all_match(_GROUPED % mark)]
+    options = [
+        f"{spell('--csv-thousands')} {quote(mark)}" for mark in marks if all_match(_GROUPED % mark)
+    ]
     if "," in marks and all_match(_WITH_COMMA):
-        options.append("--csv-decimal-comma")
+        options.append(spell("--csv-decimal-comma"))
     options += [
-        f"--csv-types {_for_shell(name)}={kind}" for kind, form in _TYPES.items() if all_match(form)
+        f"{spell('--csv-types')} {_for_shell(name)}={kind}"
+        for kind, form in _TYPES.items()
+        if all_match(form)
     ]
     if " " in marks and _has_type(compute.utf8_trim(values, " ")):
-        options.append("--csv-trim")
+        options.append(spell("--csv-trim"))
     return " or ".join(options) or _option_for_exceptions(name, values)
 
 
@@ -110,12 +115,15 @@ def _option_for_exceptions(name: str, values: Any) -> str | None:
     for null in NULLS:
         rest = values.filter(compute.not_equal(values, null))
         if len(rest) < len(values) and _has_type(rest):
-            return f"--csv-null {quote(null)}"
+            return f"{spell('--csv-null')} {quote(null)}"
     if not compute.match_substring_regex(values, _FLOAT_OR_INFINITE).false_count:
-        return f"--csv-types {_for_shell(name)}=double"
+        return f"{spell('--csv-types')} {_for_shell(name)}=double"
     others = values.filter(compute.invert(compute.match_substring_regex(values, r"^-?[\d.]+$")))
     if 0 < 2 * len(others) < len(values):  # as with a total row, or #DIV/0!
-        return f"--csv-types and --bad-rows, or correct values like {others[0].as_py()[:40]!r}"
+        return (
+            f"{spell('--csv-types')} and {spell('--bad-rows')}, or correct values like "
+            f"{others[0].as_py()[:40]!r}"
+        )
     return None
 
 
@@ -144,5 +152,7 @@ def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, 
             listed += ", …"
         notes.append(f"{listed} stayed text: convert with {option} ({known[names[0]].example})")
     if "" in schema.names:
-        notes.append("a column has no name, possibly a pandas index: omit it with --select")
+        notes.append(
+            f"a column has no name, possibly a pandas index: omit it with {spell_select()}"
+        )
     return tuple(notes)

@@ -19,11 +19,12 @@ import pyarrow.csv as pacsv
 
 from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions
-from laminar.io.location import is_uri
 from laminar.io.read.text.csv_pieces import WHOLE, bytes_of, lines_before
 from laminar.io.read.text.csv_syntax import LINE_END, Syntax, count_lines
 from laminar.io.read.text.csv_types import ColumnTypes
 from laminar.io.read.text.records import EmptyFileError, Record, TextFile, bisect, encoding_fault
+from laminar.support.option_names import spell
+from laminar.support.paths import is_uri
 
 COLUMNS_MAX: Final = 100_000
 HEAD_BYTES: Final = 64 << 10
@@ -34,8 +35,6 @@ OTHER_DELIMITERS: Final = ";\t|"
 
 _SEPARATOR_LINE: Final = re.compile(rb"sep=([\t -~])[\r\n]+", re.IGNORECASE)
 _TABS: Final = re.compile(r"\.tsv(\.\w+)?$", re.IGNORECASE)
-_ENCODING_HINT: Final = "specify the encoding, as with --csv-encoding cp1252"
-_QUOTE_HINT: Final = "--csv-quote '' reads quotes as ordinary text"
 
 
 class CsvReader:
@@ -109,7 +108,7 @@ class CsvReader:
         filled = (record for record in syntax.records(head) if record.text.strip())
         header, *below = islice(filled, TITLE_LINES_MAX)
         if fault := encoding_fault(header.text):
-            raise file.error(header.line, f"{fault}: {_ENCODING_HINT}")
+            raise file.error(header.line, f"{fault}: {_encoding_hint()}")
         if syntax.width(header.text) > COLUMNS_MAX:
             raise file.error(header.line, f"the header has more than {COLUMNS_MAX:,} columns")
         fields = syntax.fields(header.text)
@@ -120,7 +119,9 @@ class CsvReader:
             padded = len(fields) > 1 and all(field.startswith(b" ") for field in fields[1:])
             self._syntax = syntax if padded else self._syntax
             what = "fields" if padded else "column names"
-            self.notes = (f"spaces around CSV {what} were removed (--no-csv-trim keeps them)",)
+            self.notes = (
+                f"spaces around CSV {what} were removed ({spell('--no-csv-trim')} keeps them)",
+            )
         unique = _numbered(names) if file.rules.since_0_3 else names
         changes = [
             f"{old!r} to {new!r}" for old, new in zip(names, unique, strict=True) if old != new
@@ -138,7 +139,8 @@ class CsvReader:
         if separator := _SEPARATOR_LINE.fullmatch(header.text):
             mark = separator[1].decode()
             raise error(
-                f"'sep={mark}' is not a header: use --csv-skip {header.line} {_option(mark)}"
+                f"'sep={mark}' is not a header: use {spell('--csv-skip')} {header.line} "
+                f"{_option(mark)}"
             )
         if len(names) == 1 and self._options.delimiter is None:
             for mark in OTHER_DELIMITERS:
@@ -151,8 +153,8 @@ class CsvReader:
         for record in below[:1] if len(names) == 1 else below:
             if sum(map(bool, syntax.fields(record.text))) > 1:
                 raise error(
-                    f"this looks like a title: if the header is on line {record.line}, "
-                    f"use --csv-skip {record.line - 1}"
+                    f"this looks like a title: if the header is on line {record.line}, use "
+                    f"{spell('--csv-skip')} {record.line - 1}"
                 )
 
     def _blocks_of(self, piece: int) -> Iterator[Record]:
@@ -213,10 +215,11 @@ class CsvReader:
         if not syntax.is_unfinished(held.text, start):
             cause = (
                 "a quoted field is not closed, or text follows its closing quote; check "
-                f"--csv-delimiter; --csv-escape '\\' reads \\\" as a quote; {_QUOTE_HINT}"
+                f"{spell('--csv-delimiter')}; {spell('--csv-escape')} '\\' reads \\\" as a quote; "
+                f"{_quote_hint()}"
             )
         elif ended:
-            cause = f"a quoted field is not closed; {_QUOTE_HINT}"
+            cause = f"a quoted field is not closed; {_quote_hint()}"
         elif full:
             cause = f"a quoted field is not closed, or {file.too_long}"
         else:
@@ -228,7 +231,7 @@ class CsvReader:
         try:
             return bytes(stream.read(size))
         except UnicodeError as error:
-            raise InputError(f"{self._file.name}: {error}: {_ENCODING_HINT}") from error
+            raise InputError(f"{self._file.name}: {error}: {_encoding_hint()}") from error
 
     def _parse(self, columns: list[str], text: bytes) -> pa.RecordBatch:
         read_csv: Any = pacsv.read_csv
@@ -267,14 +270,16 @@ class CsvReader:
             cause = f"expected {expected} columns, found {found}"
             line = self._file.lines_before() + record.line
             if found > expected and line <= self._skip_lines + TITLE_LINES_MAX:
-                cause += f"; if this line is the header, use --csv-skip {record.line - 1}"
+                cause += (
+                    f"; if this line is the header, use {spell('--csv-skip')} {record.line - 1}"
+                )
             self._file.reject(record, cause)
         return found == expected
 
     def _reject_value(self, record: Record, cause: str) -> None:
         self._rejected.add(record.line)
         fault = encoding_fault(record.text)
-        self._file.reject(record, f"{fault}: {_ENCODING_HINT}" if fault else cause)
+        self._file.reject(record, f"{fault}: {_encoding_hint()}" if fault else cause)
 
 
 def _numbered(names: list[str]) -> list[str]:
@@ -293,4 +298,12 @@ def _numbered(names: list[str]) -> list[str]:
 
 
 def _option(delimiter: str) -> str:
-    return "--csv-delimiter " + ("TAB" if delimiter == "\t" else repr(delimiter))
+    return f"{spell('--csv-delimiter')} " + ("TAB" if delimiter == "\t" else repr(delimiter))
+
+
+def _encoding_hint() -> str:
+    return f"specify the encoding, as with {spell('--csv-encoding', 'cp1252')}"
+
+
+def _quote_hint() -> str:
+    return f"{spell('--csv-quote')} '' reads quotes as ordinary text"

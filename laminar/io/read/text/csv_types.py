@@ -28,6 +28,7 @@ from laminar.io.conversion.exact import doubles, plain_digits, text_as
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.plan import Rules
 from laminar.io.read.text.csv_values import usual_values
+from laminar.support.option_names import spell
 
 Types: TypeAlias = tuple[pa.DataType, ...]
 """The types that fit all values seen so far, best first. Text always fits, and comes last."""
@@ -137,7 +138,8 @@ def type_named(name: str, option: str = "--csv-types") -> pa.DataType:
         return kind
     except ValueError:
         known = ", ".join([*TYPE_NAMES, "double", "decimal(12,2)"])
-        raise ConfigError(f"{option}: {name!r} is not a type; choose from {known}") from None
+        message = f"{spell(option)}: {name!r} is not a type; choose from {known}"
+        raise ConfigError(message) from None
 
 
 class ColumnTypes:

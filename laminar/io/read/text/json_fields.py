@@ -23,6 +23,7 @@ from laminar.io.nested import FieldPath, paths_of
 from laminar.io.read.text.json_blocks import blocks_of, is_too_deep
 from laminar.io.read.text.json_parser import VERBATIM, objects_in
 from laminar.io.read.text.records import TextFile
+from laminar.support.option_names import spell, spell_select
 
 FIELDS_ACCEPTED: Final = 100_000
 SPARSE_FIELDS_ACCEPTED: Final = 3_000
@@ -40,7 +41,8 @@ SPARE_BYTES: Final = FIXED_PART_BYTES - LIBRARY_BYTES
 
 SPARSE_NOTE: Final = (
     "the JSON objects have thousands of sparse fields, which is slow because each row gets a value "
-    "for each: if the keys are data, write them as a list of key and value objects, or use --select"
+    "for each: if the keys are data, write them as a list of key and value objects, or select "
+    "fewer columns"
 )
 
 CELLS_MAX: Final = 4_000_000
@@ -106,14 +108,17 @@ class FieldCounts:
             return
         sizes = Counter(path[0] for path in self.paths)
         ((column, size),) = sizes.most_common(1)
-        where, remedy = f"most in column {column!r}", "omit that column with --select"
+        where, remedy = f"most in column {column!r}", f"omit that column with {spell_select()}"
         if size < len(sizes):
-            where, remedy = "most at the top level", "name the columns to read with --select"
+            where, remedy = (
+                "most at the top level",
+                f"name the columns to read with {spell_select()}",
+            )
         raise InputError(
             f"{place}: the objects have at least {len(self.paths):,} distinct fields, {where}, "
             f"which exceed the memory limit of {memory_limit_bytes // MIB:,} MiB: if the keys are "
             f"data, write them as a list of key and value objects or as a string, or {remedy}, or "
-            f"give a batch job --memory-limit {-(-needed // MIB)}MiB or more"
+            f"give a batch job {spell('--memory-limit')} {-(-needed // MIB)}MiB or more"
         )
 
 

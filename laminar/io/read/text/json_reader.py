@@ -27,6 +27,7 @@ from laminar.io.read.text.json_blocks import TOO_DEEP, Block, blocks_of, is_too_
 from laminar.io.read.text.json_fields import CELLS_MAX, SPARSE_FIELDS_ACCEPTED, TooManyFieldsError
 from laminar.io.read.text.records import Record, TextFile, bisect, encoding_fault
 from laminar.io.schema import without
+from laminar.support.option_names import spell_select
 
 T = TypeVar("T")
 
@@ -266,7 +267,7 @@ class JsonReader:
         if json_numbers.is_integer(number):
             problem = (
                 f"cannot represent the integer {number:.60} exactly: write it as a string, or omit "
-                "the column with --select"
+                f"the column with {spell_select()}"
             )
         return ColumnTypeError(
             f"{self._file.name}: line {line:,}: column {path[0]!r} is read as double, which "

@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.io.location import is_uri
 from laminar.io.memory_budget import (
     MIB,
     RECORD_BYTES_MAX,
@@ -22,6 +21,8 @@ from laminar.io.memory_budget import (
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import reason
+from laminar.support.option_names import spell
+from laminar.support.paths import is_uri
 
 UTF16_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 CAUSE_CHARACTERS_MAX: Final = 300
@@ -98,7 +99,9 @@ class TextFile:
     def reject(self, record: Record, cause: str) -> None:
         """Report a bad row, or raise :class:`~laminar.errors.InputError`."""
         if self.on_bad_row is None:
-            raise self.error(record.line, f"{cause} (--bad-rows PATH skips and lists such rows)")
+            raise self.error(
+                record.line, f"{cause} ({spell('--bad-rows')} PATH skips and lists such rows)"
+            )
         self.on_bad_row(self.name, record, cause)
 
     def error(self, line: int, cause: str) -> InputError:
@@ -109,7 +112,7 @@ class TextFile:
     def too_long(self) -> str:
         """The cause to report for a record past the limit."""
         limit = self.record_bytes_max // MIB
-        remedy = f"--memory-limit must be {RECORD_COPIES} times its size"
+        remedy = f"{spell('--memory-limit')} must be {RECORD_COPIES} times its size"
         if self.record_bytes_max >= RECORD_BYTES_MAX:
             remedy = "split its values"
         return f"the record is longer than {limit:,} MiB; {remedy}"

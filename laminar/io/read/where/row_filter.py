@@ -36,6 +36,7 @@ from laminar.io.read.where.sql import (
 )
 from laminar.io.schema import as_decimal128, check_columns, physical_type
 from laminar.partition.gather import filter_rows
+from laminar.support.option_names import spell
 
 _IMPURE_SYNTAX: Final = {"SUBQUERY": "select", "WINDOW": "over", "STAR": "columns"}
 _TEXT_BESIDE_FRACTION: Final = re.compile(
@@ -63,7 +64,9 @@ class RowFilter:
         )
         for field in self._schema:
             if pa.types.is_interval(field.type) or any_type(field.type, pa.types.is_decimal256):
-                raise ConfigError(f"--where cannot compare column {field.name!r}: {field.type}")
+                raise ConfigError(
+                    f"{spell('--where')} cannot compare column {field.name!r}: {field.type}"
+                )
         self._bound: tuple[Engine, Node] | None = None
         self.orders_numbers_as_text = False
         """Whether polars compares text with a fraction, which it converts to text."""
@@ -233,4 +236,4 @@ def _plain_type(kind: Any) -> Any:
 
 
 def _option(where: str) -> str:
-    return f"--where {shorten(where, 200)}"
+    return f"{spell('--where')} {shorten(where, 200)}"

@@ -29,7 +29,7 @@ def test_a_european_spreadsheet_export_is_read(tmp_path):
         (2, None, decimal.Decimal("12.00"), None, "10115"),
         (3, "", decimal.Decimal("1000.00"), datetime.date(2024, 2, 1), ""),
     ]
-    with pytest.raises(InputError, match=r"not UTF-8 text.*--csv-encoding cp1252"):
+    with pytest.raises(InputError, match=r"not UTF-8 text.*encoding=.cp1252"):
         read(path, **csv(delimiter=";"))
 
 
@@ -47,11 +47,14 @@ def test_lines_above_the_header_require_csv_skip(tmp_path):
     (tmp_path / "x.csv").write_text("sep=,\nSales, of May\nid,name\n1,a\n")
     assert rows_of(read(tmp_path / "x.csv", **csv(skip_lines=2))[0]) == [(1, "a")]
     with pytest.raises(
-        InputError, match=r"'sep=,' is not a header: use --csv-skip 1 --csv-delimiter"
+        InputError,
+        match=r"'sep=,' is not a header: use `CsvOptions.skip_lines` 1 `CsvOptions.delimiter`",
     ):
         read(tmp_path / "x.csv")
     (tmp_path / "x.csv").write_text("Sales of May\n\nid,name\n1,a\n")
-    with pytest.raises(InputError, match=r"line 1: this looks like a title.*--csv-skip 2"):
+    with pytest.raises(
+        InputError, match=r"line 1: this looks like a title.*`CsvOptions.skip_lines` 2"
+    ):
         read(tmp_path / "x.csv")
 
 
@@ -63,8 +66,11 @@ def test_a_column_left_as_text_gets_a_note_with_the_conversion_option(tmp_path):
     _, plan = read(tmp_path)
     line = f"{tmp_path}/a.csv: line"
     assert plan.notes == (
-        f"'price', 'tax' stayed text: convert with --csv-decimal-comma ({line} 2 has '1.234,56')",
-        f"'size' stayed text: convert with --csv-null NA ({line} 2 has 'NA')",
+        (
+            "'price', 'tax' stayed text: convert with `CsvOptions.decimal_comma` "
+            f"({line} 2 has '1.234,56')"
+        ),
+        f"'size' stayed text: convert with `CsvOptions.nulls` NA ({line} 2 has 'NA')",
     )
     others = ("id", "price", "tax", "size", "zip", "name", "day")
     table, plan = read(tmp_path, select=others, **csv(decimal_comma=True, nulls=("NA",)))

@@ -78,7 +78,7 @@ def test_malformed_text_is_refused_like_python_at_any_block_size(tmp_path_factor
 @pytest.mark.parametrize("value", ["x" * 200, '"' + "x\n" * 100])
 def test_a_record_above_the_size_limit_is_refused(tmp_path, value):
     (tmp_path / "x.csv").write_text(f"a,b\n1,{'x' * 97}\n2,{value}\n")
-    with pytest.raises(InputError, match=r"line 3: .*longer than .*--memory-limit"):
+    with pytest.raises(InputError, match=r"line 3: .*longer than .*`memory_limit_bytes`"):
         rows_of(tmp_path / "x.csv", 16, record_bytes_max=100)
 
 

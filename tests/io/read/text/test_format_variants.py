@@ -91,11 +91,16 @@ def test_exponents_are_floats_unless_they_may_be_identifiers(load):
 @pytest.mark.parametrize(
     ("value", "hint", "options", "expected"),
     [
-        ("04/09/2031", "--csv-date-order", {"date_order": "mdy"}, datetime.date(2031, 4, 9)),
-        ("04/09/2031", "--csv-date-order", {"date_order": "dmy"}, datetime.date(2031, 9, 4)),
-        ('"5,120"', "--csv-thousands , or --csv-decimal-comma", {"thousands": ","}, 5120),
-        (" 5", "--csv-trim", {"trim": True}, 5),
-        ("+5", "--csv-types 'id'=double", {"types": {"id": "double"}}, 5.0),
+        ("04/09/2031", "`CsvOptions.date_order`", {"date_order": "mdy"}, datetime.date(2031, 4, 9)),
+        ("04/09/2031", "`CsvOptions.date_order`", {"date_order": "dmy"}, datetime.date(2031, 9, 4)),
+        (
+            '"5,120"',
+            "`CsvOptions.thousands` , or `CsvOptions.decimal_comma`",
+            {"thousands": ","},
+            5120,
+        ),
+        (" 5", "`CsvOptions.trim`", {"trim": True}, 5),
+        ("+5", "`CsvOptions.types` 'id'=double", {"types": {"id": "double"}}, 5.0),
     ],
 )
 def test_ambiguous_value_stays_text_and_the_noted_option_works(
@@ -141,15 +146,19 @@ def test_unselected_json_column_may_mix_types(load):
 @pytest.mark.parametrize(
     ("extension", "text", "message"),
     [
-        ("csv", "Invoices,,,,\n,,,,\n" + CLEAN, "line 1: .*title.*--csv-skip 2"),
-        ("csv", "Invoices,2031,,,\n" + CLEAN, "no column 'id'.*--csv-skip"),
-        ("csv", 'id,t\n1,"a\nb"\n2,"c\n3,d\n', "line 4: a quoted field is not closed.*--csv-quote"),
+        ("csv", "Invoices,,,,\n,,,,\n" + CLEAN, "line 1: .*title.*`CsvOptions.skip_lines` 2"),
+        ("csv", "Invoices,2031,,,\n" + CLEAN, "no column 'id'.*`CsvOptions.skip_lines`"),
+        (
+            "csv",
+            'id,t\n1,"a\nb"\n2,"c\n3,d\n',
+            "line 4: a quoted field is not closed.*`CsvOptions.quote`",
+        ),
         ("csv", 'id,t\n1,"a\n2,"b"\n3,c\n', "line 2: a quoted field is not closed"),
-        ("csv", 'id,t\n1,"a\\"b"\n', "line 2: .*--csv-escape"),
-        ("csv", "id,t\r\n\r\n1\r\n", "line 3: expected 2 columns, found 1.*--bad-rows"),
+        ("csv", 'id,t\n1,"a\\"b"\n', "line 2: .*`CsvOptions.escape`"),
+        ("csv", "id,t\r\n\r\n1\r\n", "line 3: expected 2 columns, found 1.*`bad_rows`"),
         ("jsonl", LINES + '{"id": 1,}', "line 3: .*trailing comma"),
         ("jsonl", LINES.replace("\n", ",\n"), "line 1: .*trailing comma"),
-        ("jsonl", "# export\n" + LINES, "line 1: .*comments.*--bad-rows"),
+        ("jsonl", "# export\n" + LINES, "line 1: .*comments.*`bad_rows`"),
         ("jsonl", "null\n" + LINES, "line 1: expected a JSON object"),
         ("jsonl", '[\n{"id": 1},\n{"id":\n?}\n]', "line 4: invalid JSON"),
         ("jsonl", '[{"id": 1},', "line 1: the array is not closed"),
@@ -177,7 +186,7 @@ def test_value_that_prevents_a_numeric_type_is_noted(load):
 
 def test_infinities_are_floats_with_the_noted_option(load):
     text = "id\n1.5\ninf\n-Infinity\n"
-    assert "--csv-types 'id'=double" in load("csv", text)[1].notes[0]
+    assert "`CsvOptions.types` 'id'=double" in load("csv", text)[1].notes[0]
     table, _ = load("csv", text, **csv(types={"id": "double"}))
     assert table["id"].to_pylist() == [1.5, math.inf, -math.inf]
 

@@ -100,7 +100,7 @@ def test_invalid_or_lossy_input_is_refused(tmp_path, line, message):
 def test_an_integer_that_would_be_rounded_is_refused_with_its_line(tmp_path, integer):
     rows = [{"id": str(integer), "x": [1e-40]}, {"id": "b", "x": [2, integer]}]
     (tmp_path / "x.jsonl").write_text("\n".join(map(json.dumps, rows)))
-    with pytest.raises(InputError, match=r"line 2: column 'x' is read as double.*--select"):
+    with pytest.raises(InputError, match=r"line 2: column 'x' is read as double.*`select`"):
         read(tmp_path)
 
 
@@ -132,5 +132,5 @@ def test_array_is_streamed_at_any_block_size(tmp_path, indent):
 @pytest.mark.parametrize("start", ['{"a": 1}\n', '[{"a": 1},\n'])
 def test_a_record_above_the_size_limit_is_refused(tmp_path, start):
     (tmp_path / "x.jsonl").write_text(start + json.dumps({"a": "x" * 200}))
-    with pytest.raises(InputError, match=r"line 2: .*longer than .*--memory-limit"):
+    with pytest.raises(InputError, match=r"line 2: .*longer than .*`memory_limit_bytes`"):
         list(blocks_of(TextFile(str(tmp_path / "x.jsonl"), 16, record_bytes_max=100)))

@@ -205,7 +205,7 @@ def test_decimals_of_256_bits_are_compared_if_their_digits_allow():
     rows = pa.record_batch({"d": pa.array([-1, 2], pa.decimal256(9, 2))})
     assert RowFilter("d < 0", rows.schema, "x")(rows) == rows[:1]
     for kind in (pa.decimal256(39, 2), pa.list_(pa.decimal256(9, 2))):
-        with pytest.raises(ConfigError, match="--where cannot compare column 'd'"):
+        with pytest.raises(ConfigError, match="`where` cannot compare column 'd'"):
             RowFilter("d is null", pa.schema({"d": kind}), "x")
 
 

@@ -1,7 +1,8 @@
-"""Every path expands ``~``, unless an earlier run has used a folder of that name."""
+"""Every path names what it names in a shell: ``~`` is the home folder, ``..`` follows links."""
 
 import dataclasses
 import os
+import random
 from pathlib import Path
 
 import deltalake
@@ -12,10 +13,10 @@ from pyarrow import csv, feather
 
 import laminar
 from laminar import flow
+from laminar.batch.request.worker_options import WorkerOptions
 from laminar.cli.main import main
-from laminar.io.naming import hidden_name
 from laminar.node.settings import read_config
-from laminar.support.home_paths import expand_home
+from laminar.support.paths import user_path
 
 ROWS = pa.table({"k": [1, 2, 3]})
 QUIET = {"workers": 1, "on_event": lambda _: None}
@@ -35,40 +36,37 @@ def keys(folder):
     return sorted(pq.read_table(folder)["k"].to_pylist())
 
 
-@pytest.mark.parametrize(
-    ("existing", "path", "is_kept"),
-    [
-        ([], "~/out", False),
-        (["~/lake/2026/01", "../home/lake/raw"], "~/lake/**/file", True),
-        (["~/sales/day1", "../home/sales/day2"], "~/sales/day2", True),
-        (["~/day1"], "~/day2", True),
-        (["~/day1/part", "../home/day2/part"], "~/day*/part", True),
-        (["~/other", "../home/day1/part"], "~/day*/part", True),
-        (["~/out"], "~/out", True),
-        (["~/out", "../home/out"], "~/out", True),
-        (["~/out"], "~/out/*.parquet", True),
-        (["~/table"], "~/table/second-run", True),
-        (["~/table"], "delta:~/table", True),
-        (["~/data/out", "../home/data/in"], "~/data/in", True),
-        ([f"~/{hidden_name('out', 'staging', 1, 'a')}"], "~/out", True),
-    ],
-)
-def test_a_path_stays_where_an_earlier_run_has_left_files(existing, path, is_kept, home, caplog):
-    for folder in existing:
-        os.makedirs(folder)
-        Path(folder, "file").touch()
-    assert expand_home(path) == (path if is_kept else path.replace("~", str(home)))
-    assert (f"move the contents of that folder to {home}" in caplog.text) == is_kept
+@pytest.mark.parametrize("path", ["./~/a", "a/~", "~no such user/a"])
+def test_only_a_leading_tilde_is_expanded(path):
+    assert user_path(path) == os.path.abspath(path)
 
 
-def test_empty_folders_keep_no_path(home):
+def test_a_folder_named_tilde_changes_no_path(home):
     os.makedirs("./~/out")
-    assert expand_home("~/out") == str(home / "out")
+    Path("./~/out/file").touch()
+    assert user_path("~/out") == str(home / "out")
 
 
-@pytest.mark.parametrize("path", ["./~/a", "a/~", "~no such user/a", "s3://bucket/~", "delta:a"])
-def test_other_paths_are_unchanged(path):
-    assert expand_home(path) == path
+def test_a_path_names_the_folder_that_the_kernel_finds(home):
+    rng = random.Random(0)
+    for folder in ("a/a/a", "a/b/a", "b/a/b", "b/b"):
+        os.makedirs(folder)
+        os.makedirs(home / folder)
+    for link, target in {"link": "a/b", "a/link": "../b/a/b", "b/link": home / "a/a"}.items():
+        os.symlink(target, link)
+    parts = ["a", "b", "link", "link", "..", "..", ".", ""]
+    paths = {"/".join([rng.choice("~."), *rng.choices(parts, k=5)]) for _ in range(3000)}
+    existing = [path for path in paths if os.path.exists(os.path.expanduser(path))]
+    assert sum("link/.." in path for path in existing) > 50
+    for path in existing:
+        assert os.path.samefile(user_path(path), os.path.expanduser(path))
+        assert user_path(path) == os.path.abspath(user_path(path))
+
+
+def test_a_link_stays_in_a_name_that_plans_have_stored():
+    os.makedirs("releases/1/code")
+    os.symlink("releases/1", "current")
+    assert user_path("current/code/../data") == os.path.abspath("current/data")
 
 
 def shuffle(**options):
@@ -126,24 +124,26 @@ def test_a_stream(home):
 
 
 @pytest.mark.slow
-def test_a_stream_of_an_earlier_release_resumes_in_the_folder_named_tilde(home):
+def test_a_stream_in_a_folder_named_tilde_does_not_start_over(home):
     def run(prefix):
         job = flow.read(flow.folder("in")).write(flow.parquet(f"{prefix}/out"))
         flow.run(job, store=f"{prefix}/state", available_now=True, **QUIET)
 
     os.mkdir("in")
     pq.write_table(ROWS, "in/1.parquet")
-    run("./~")  # where those releases took `~` to be
+    run("./~")
     pq.write_table(pa.table({"k": [4]}), "in/2.parquet")
-    run("~")
+    with pytest.raises(laminar.ConfigError, match=r"write './~/state' to continue"):
+        run("~")
+    run("./~")
     assert keys("./~/out") == [1, 2, 3, 4]
     assert os.listdir(home) == ["in.csv"]
 
 
 @pytest.mark.slow
 def test_rows_are_appended_in_the_folder_named_tilde():
-    for out in ("./~/out", "~/out"):
-        laminar.run_shuffle(ROWS, by="k", partitions=1, out=out, append=True, workers=1)
+    for _ in range(2):
+        laminar.run_shuffle(ROWS, by="k", partitions=1, out="./~/out", append=True, workers=1)
     assert keys("./~/out") == [1, 1, 2, 2, 3, 3]
 
 
@@ -159,7 +159,7 @@ def write_input(folder, kind, rows):
 
 def stream_job(source, out=None, table=None):
     sink = flow.parquet(out) if out else flow.delta(table.removeprefix("delta:"))
-    flow.run(flow.read(flow.files(source)).write(sink), store="~/state", **QUIET)
+    flow.run(flow.read(flow.files(source)).write(sink), store="./~/state", **QUIET)
 
 
 JOBS = {
@@ -175,22 +175,47 @@ JOBS = {
 @pytest.mark.parametrize(
     ("kind", "is_table"), [("parquet", True), ("csv", False), ("arrow", False), ("delta", True)]
 )
-def test_no_library_expands_a_path_that_stays(job, kind, is_table, home):
+def test_no_library_expands_a_folder_named_tilde(job, kind, is_table, home):
     """Both pyarrow and deltalake expand a tilde by themselves."""
     write_input("~", kind, ROWS)
     write_input(home, kind, pa.table({"k": [7, 8, 9]}))
     deltalake.write_deltalake(home / "out", pa.table({"k": [7]}))
     files_at_home = sorted(home.rglob("*"))
-    JOBS[job](f"~/in.{kind}", **({"table": "delta:~/out"} if is_table else {"out": "~/out"}))
+    target = {"table": "delta:./~/out"} if is_table else {"out": "./~/out"}
+    JOBS[job](f"./~/in.{kind}", **target)
     out = Path("~/out").absolute()
     assert keys(deltalake.DeltaTable(out).file_uris() if is_table else out) == [1, 2, 3]
     assert sorted(home.rglob("*")) == files_at_home
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("job", JOBS)
+@pytest.mark.parametrize("is_table", [False, True])
+def test_jobs_follow_a_link_before_they_go_up(job, is_table, home):
+    (home / "deep").mkdir()
+    os.symlink(home / "deep", "link")
+    write_input(home, "parquet", ROWS)
+    write_input(".", "parquet", pa.table({"k": [7, 8, 9]}))
+    target = {"table": "delta:link/../out"} if is_table else {"out": "link/../out"}
+    JOBS[job]("link/../in.parquet", **target)
+    assert keys(deltalake.DeltaTable(home / "out").file_uris() if is_table else home / "out") == [
+        1,
+        2,
+        3,
+    ]
+    assert not os.path.exists("out")
+
+
+@pytest.mark.parametrize("path", ["~/place", "link/../place", "../home/place"])
 @pytest.mark.parametrize(
     "make",
     [
+        flow.files,
         flow.folder,
+        flow.parquet,
+        lambda path: flow.database(path, "t").table.path,
+        lambda path: laminar.write_shuffle("s", ROWS, store=path).store,
+        lambda path: WorkerOptions(spill_dir=path, shuffle_store=path),
         flow.delta,
         laminar.open_store,
         lambda path: flow.delta("out", key="k", rejected=path).rejected,
@@ -201,14 +226,15 @@ def test_no_library_expands_a_path_that_stays(job, kind, is_table, home):
         lambda path: laminar.NodeConfig("a", keys_file=path, state_file=path),
     ],
 )
-def test_connectors_stores_and_settings(make, home):
+def test_connectors_stores_and_settings(make, path, home):
     (home / "place").mkdir()
+    os.symlink(home / "place", "link")
 
     def described(path):
         made = make(path)
         return made if dataclasses.is_dataclass(made) else str(made)
 
-    assert described("~/place") == described(str(home / "place"))
+    assert described(path) == described(str(home / "place"))
 
 
 def test_a_path_in_a_settings_file(home):
