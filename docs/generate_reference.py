@@ -11,7 +11,6 @@ import pkgutil
 import re
 import tomllib
 import typing
-import warnings
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -188,7 +187,6 @@ def _markdown(text: str) -> str:
 
 
 if __name__ == "__main__":
-    warnings.simplefilter("ignore", DeprecationWarning)  # deprecated names are documented too
     for page in (api, commands, settings, metrics):
         file = Path(__file__).with_name("reference") / f"{page.__name__}.md"
         file.write_text("\n\n".join([NOTICE, *filter(None, page())]) + "\n")

@@ -36,7 +36,6 @@ Package layout; each layer imports only from the layers below it::
                           and superblock
     laminar.security      shared keys and datagram encryption
     laminar.net           streams, datagrams, TLS; the only place that touches a socket
-    laminar.compat        values of deprecated features
     laminar.config        limits and settings, each with its unit in its name
     laminar.model         core value types: NodeId, Epoch, CheckpointBarrier, ...
     laminar.errors        the exception hierarchy
@@ -45,24 +44,8 @@ Package layout; each layer imports only from the layers below it::
 The names in ``__init__.pyi`` load lazily, which keeps ``import laminar`` fast.
 """
 
-import sys
-
 from laminar.support.lazy_exports import export_lazily
 
 __version__ = "0.8.0"
 
-_load = export_lazily(globals())
-_DEPRECATED = {
-    "NoCreditError": "use Backpressure",
-    "SchemaChanged": "compare batch.schema; it is delivered only with schema_change='announce'",
-    "VNode": "use int",
-}
-
-
-def __getattr__(name: str) -> object:
-    # importlib resolves the names of `import *` itself, whether or not the program uses them.
-    if name in _DEPRECATED and not sys._getframe(1).f_locals.get("recursive"):
-        from laminar.support.deprecation import deprecated
-
-        deprecated(f"laminar.{name}", _DEPRECATED[name])
-    return _load(name)
+__getattr__ = export_lazily(globals())

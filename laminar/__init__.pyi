@@ -16,8 +16,6 @@ from laminar.cluster.gossip.agent import GossipAgent as GossipAgent
 from laminar.cluster.gossip.kv import GossipKv as GossipKv
 from laminar.cluster.gossip.member import Member as Member
 from laminar.cluster.gossip.member import MemberState as MemberState
-from laminar.compat.key_messages import KeyChange as KeyChange
-from laminar.compat.key_messages import KeyReport as KeyReport
 from laminar.config import AdminConfig as AdminConfig
 from laminar.config import BusConfig as BusConfig
 from laminar.config import ConsensusConfig as ConsensusConfig
@@ -53,7 +51,6 @@ from laminar.errors import InputError as InputError
 from laminar.errors import JobCancelledError as JobCancelledError
 from laminar.errors import JobError as JobError
 from laminar.errors import JobTakenError as JobTakenError
-from laminar.errors import KeyRotationError as KeyRotationError
 from laminar.errors import KvRefusedError as KvRefusedError
 from laminar.errors import KvUnavailableError as KvUnavailableError
 from laminar.errors import LaminarError as LaminarError
@@ -133,13 +130,10 @@ from laminar.blocking.stored import drop_shuffle as drop_shuffle
 from laminar.blocking.stored import read_shuffle as read_shuffle
 from laminar.blocking.stored import store_statistics as store_statistics
 from laminar.blocking.stored import write_shuffle as write_shuffle
-from laminar.errors import NoCreditError as NoCreditError
 from laminar.errors import OutputLostError as OutputLostError
 from laminar.errors import PartitionerMismatchError as PartitionerMismatchError
 from laminar.errors import SpillError as SpillError
 from laminar.metadata.store import ABSENT as ABSENT
-from laminar.model import VNode as VNode
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle as PartitionedShuffle
 from laminar.shuffle.retained.handle import ShuffleOutput as ShuffleOutput
 from laminar.shuffle.retained.reader import ShuffleReader as ShuffleReader
-from laminar.wire.messages import SchemaChanged as SchemaChanged

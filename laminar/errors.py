@@ -32,7 +32,6 @@
     │   ├── LeaseLostError         a lease ended and its keys were deleted
     │   ├── MetadataUnavailableError  a metadata request timed out
     │   ├── AdminRefusedError      the admin server rejected a request
-    │   ├── KeyRotationError       not all members applied a key rotation
     │   └── FanOutError            some peers of a fan-out failed; it names each
     ├── StreamError                transport errors; drivers translate them into the above
     │   ├── StreamBrokenError      reset, unreachable, timed out
@@ -122,10 +121,6 @@ class Backpressure(LocalError):
 
     Nothing was queued. Try again later, or wait with ``send_to``.
     """
-
-
-NoCreditError = Backpressure
-"""Deprecated name of :class:`Backpressure`."""
 
 
 class ChannelEndedError(LocalError):
@@ -289,22 +284,6 @@ class FanOutError(RemoteError):
         super().__init__(f"{what} failed for {len(failures)} peer(s): {named}")
         self.failures: dict[str, LaminarError] = dict(failures)  # type: ignore[arg-type]
         self.what = what
-
-
-class KeyRotationError(RemoteError):
-    """Not all members applied a key rotation. They still have a key in common."""
-
-    def __init__(self, what: str, lacking: Mapping[Peer, str]) -> None:
-        named = [f"{node}: {why}" for node, why in list(lacking.items())[:NAMED_MAX]]
-        if len(lacking) > NAMED_MAX:
-            named.append(f"and {len(lacking) - NAMED_MAX} more")
-        super().__init__(f"{what}: {'; '.join(named)}" if named else what)
-        self.what = what
-        self.lacking = {str(node): why for node, why in lacking.items()}
-        """The reason for each member that did not apply it."""
-
-    def __reduce__(self) -> tuple[type[KeyRotationError], tuple[str, dict[str, str]]]:
-        return KeyRotationError, (self.what, self.lacking)
 
 
 class StreamError(LaminarError):

@@ -12,9 +12,6 @@ from laminar.errors import ConfigError
 NodeId = NewType("NodeId", str)
 """Name of a node, unique in its cluster: 1 to 128 printable ASCII characters, no spaces."""
 
-VNode = NewType("VNode", int)
-"""Deprecated: the number of a vnode is a plain ``int``."""
-
 Epoch = NewType("Epoch", int)
 """Generation of a job's assignment; grows when the set of nodes changes."""
 

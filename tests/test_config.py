@@ -21,7 +21,6 @@ LIMITS = [
         "allow_unauthenticated",
         "compression",
         "validate",
-        "schema_change",
         "shorten_switch_interval",
     }
 ]
@@ -186,9 +185,7 @@ def test_settings_of_etcd_are_checked(settings, message):
         EtcdConfig(**settings)
 
 
-GOSSIP_LIMITS = [
-    field.name for field in dataclasses.fields(GossipConfig) if field.name != "priority_prefixes"
-]
+GOSSIP_LIMITS = [field.name for field in dataclasses.fields(GossipConfig)]
 
 
 @pytest.mark.parametrize("name", GOSSIP_LIMITS)

@@ -22,7 +22,6 @@ from tests.test_documents import PAGES, PROJECT_PAGES, ROOT
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here"),
-    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # deprecated names still exist
 ]
 
 CHANGELOG = ROOT / "CHANGELOG.md"

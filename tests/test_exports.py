@@ -23,7 +23,6 @@ HEAVY = (
 )
 
 
-@pytest.mark.filterwarnings("ignore:laminar.* is deprecated")
 @pytest.mark.parametrize("name", laminar.__all__)
 def test_every_export_exists_and_has_a_docstring(name):
     value = getattr(laminar, name)
@@ -81,15 +80,3 @@ def test_importing_loads_no_heavy_dependency(statement):
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert done.stdout.strip() == "[]"
-
-
-@pytest.mark.parametrize("name", ["NoCreditError", "SchemaChanged", "VNode"])
-def test_a_deprecated_name_warns_only_when_it_is_named(name):
-    vars(laminar).pop(name, None)
-    everything = {}
-    exec("from laminar import *", everything)
-    delattr(laminar, name)
-    with pytest.warns(DeprecationWarning, match=name):
-        assert getattr(laminar, name) is everything[name]
-    assert everything["NoCreditError"] is laminar.Backpressure
-    assert everything["ABSENT"] == 0

@@ -49,7 +49,6 @@ PAIRS: tuple[tuple[Decoder, Encoder | None], ...] = (
     (control.decode_proof, control.encode),
     (control.decode_fingerprint, control.encode_fingerprint),
     (control.decode_reset, lambda reset: control.encode_reset(*reset)),
-    (control.decode_vnode, control.encode_vnode),
     (control.decode_end, control.encode),
 )
 """Every decoder, and its encoder. Append only: the corpus depends on the order."""
@@ -88,7 +87,6 @@ def seeds() -> Iterator[tuple[str, bytes]]:
         "proof": control.encode(Proof(proof)),
         "fingerprint": control.encode_fingerprint({"kind": "hash", "vnodes": "256"}),
         "reset": control.encode_reset("orders", "OSError: no such input"),
-        "vnode": control.encode_vnode(7),
         "end": control.encode(EndSummary(30_000, incarnation)),
     }
     for number, (name, body) in enumerate(bodies.items()):

@@ -197,8 +197,6 @@ class Overview:
     waits: tuple[Wait, ...]
     """Longest first."""
     partitions: Partitions | None
-    stages: tuple[WorkerRow, ...] = ()
-    """Deprecated: :attr:`graph` has these figures and more."""
     tasks: tuple[TaskLane, ...] = ()
     """One for each of ``workers``, in a job that has tasks."""
     graph: tuple[StageView, ...] = ()
@@ -238,7 +236,6 @@ class Recorder:
             workers_hidden=len(activity.workers) - len(workers),
             waits=waits[:WAITS_MAX],
             partitions=partitions,
-            stages=tuple(map(_as_row, activity.graph)),
             graph=activity.graph,
             limit=activity.limit,
             error=activity.error,
@@ -278,18 +275,6 @@ class Recorder:
         found = [*activity.waits, *(Wait(*pair, share) for pair, share in shares.items())]
         notable = [wait for wait in found if wait.share >= WAIT_SHARE_MIN]
         return tuple(sorted(notable, key=lambda wait: -wait.share))
-
-
-def _as_row(stage: StageView) -> WorkerRow:
-    return WorkerRow(
-        f"stage {stage.number}: {stage.description}",
-        f"{'finished in' if stage.is_finished else 'running for'} {stage.seconds:.1f} s",
-        (
-            Figure("rows", stage.rows, "rows"),
-            Figure("bytes", stage.size_bytes, "bytes"),
-            Figure("spilled", stage.spilled_bytes, "bytes"),
-        ),
-    )
 
 
 def _rate(growth: float, seconds: float) -> float:

@@ -9,7 +9,6 @@ from aiohttp import web
 from laminar.admin.control_plane_routes import ControlPlaneRoutes
 from laminar.admin.dashboard import Dashboard
 from laminar.admin.exposition import Exposition
-from laminar.admin.key_routes import key_routes
 from laminar.admin.middleware import error_response, json_response
 from laminar.admin.node_activity import node_activity
 from laminar.admin.node_interface import ServedNode
@@ -34,7 +33,6 @@ GET /statistics              all statistics, as JSON
 GET /metrics                 all metrics, for Prometheus
 GET /kv?prefix=P             the keys that nodes publish; ?watch follows it
 GET /kv/NODE/KEY             one value
-GET /keys                    deprecated: the key ids of each node; POST /keys/rotate replaces them
 GET /metadata?prefix=P       the metadata store; ?watch follows it
 GET /metadata/KEY            one value; PUT sets it, DELETE deletes it, ?revision=N as a condition
 GET /backup                  a backup of the metadata store; ?local works without a quorum
@@ -66,7 +64,6 @@ class Routes:
             web.get("/kv", self.scan, allow_head=False),
             web.get("/kv/{node}/{key:.+}", self.read, allow_head=False),
             *self._control_plane.table(),
-            *key_routes(self._node, self._watchers),
         ]
 
     async def index(self, request: web.Request) -> web.Response:

@@ -14,7 +14,6 @@ from laminar.model import NodeId
 from laminar.security.datagram_seal import SealStatistics
 from laminar.shuffle.statistics import ReceiverStatistics, RetainedStatistics, SenderStatistics
 from laminar.support.gil_statistics import GilStatistics
-from laminar.support.pickles import defaults_when_unpickled
 from laminar.support.reloading import ReloadStatistics
 
 if TYPE_CHECKING:  # an extra
@@ -59,7 +58,6 @@ class JobStatistics:
     """Rows read that were undecodable messages, and went to a dead-letter sink."""
 
 
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class NodeStatistics:
     """A snapshot of one node's counters and membership view."""

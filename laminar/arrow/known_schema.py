@@ -7,8 +7,6 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.errors import SchemaError
-
 
 class KnownSchema:
     """A schema that others are compared with, metadata included.
@@ -31,29 +29,6 @@ class KnownSchema:
         if not schema.equals(self.schema, True):
             return False
         return self._written is None or bool(schema.serialize().equals(self._written))
-
-
-class SchemaWatch:
-    """Applies the deprecated ``ShuffleConfig.schema_change`` to one stream of batches."""
-
-    def __init__(self, channel: str, policy: str | None) -> None:
-        self._channel = channel
-        self._policy = policy
-        self._known: KnownSchema | None = None
-
-    def changed(self, schema: pa.Schema) -> bool:
-        """Whether a change to ``schema`` is to be announced; raises ``SchemaError`` if refused."""
-        known = self._known
-        if self._policy is None or (known is not None and known.matches(schema)):
-            return False
-        if known is not None and self._policy == "refuse":
-            raise SchemaError(
-                f"the schema on channel {self._channel!r} may not change (schema_change is "
-                f"'refuse'): earlier batches had\n{known.schema}\nand this one has\n{schema}\n"
-                "cast it, or send it on another channel"
-            )
-        self._known = KnownSchema(schema)
-        return known is not None
 
 
 def _is_subtle(kind: Any) -> bool:

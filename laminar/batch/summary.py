@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from laminar.io.commit.replacement import Removal
-from laminar.support.pickles import defaults_when_unpickled
 from laminar.support.redaction import without_secrets
 from laminar.support.units import plural
 
@@ -19,7 +18,6 @@ _log = logging.getLogger(__name__)
 PEERS_PER_S_MAX = 32
 
 
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class WorkerProgress:
     """Cumulative counters of one worker; they refer to the input unless named otherwise."""
@@ -67,7 +65,6 @@ def unpacked(text: str) -> dict[int, Any]:
     return dict(zip(keys, values, strict=True))
 
 
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class StageProgress:
     """A stage of a job that is running or has finished."""
@@ -215,7 +212,6 @@ class Snapshot:
 OnProgress = Callable[[Snapshot], None]
 
 
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class Summary:
     """Statistics of a finished job."""

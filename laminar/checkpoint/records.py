@@ -16,7 +16,6 @@ from laminar.errors import ConfigError, CorruptObjectError
 from laminar.model import CheckpointId, Epoch, NodeId
 from laminar.partition.placement import PLACEMENT_VERSION, place
 from laminar.state.snapshot import ChunkRef, Json, StateParts
-from laminar.support.deprecation import deprecated
 from laminar.support.format_versions import check_header, check_version
 
 FORMAT: Final = 1
@@ -91,12 +90,6 @@ class Checkpoint(msgspec.Struct, frozen=True, tag="checkpoint", kw_only=True):
         for by_node in self.state.values():
             for chunks in by_node.values():
                 yield from chunks
-
-    @property
-    def life(self) -> str:
-        """Deprecated name of :attr:`incarnation`."""
-        deprecated("Checkpoint.life", "use incarnation")
-        return self.incarnation
 
     @property
     def bytes(self) -> int:

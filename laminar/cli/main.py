@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import argparse
 import signal
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final, NoReturn
 
 import laminar
-from laminar.cli.abbreviations import earliest_flags
 from laminar.cli.options import (
     checkpoints,
     control_plane,
@@ -54,14 +53,19 @@ Run `laminar COMMAND --help` for the options of a command.
 
 
 class _Parser(argparse.ArgumentParser):
-    """Keeps released abbreviations, and reports bad usage in one line."""
+    """Accepts only whole flag names, and reports bad usage in one line."""
 
-    def _get_option_tuples(self, option_string: str) -> list[Any]:
-        # argparse has no public hook for prefix matching. Rewriting the arguments beforehand
-        # would also change values, and the command that `laminar manifest` passes on.
-        matches = super()._get_option_tuples(option_string)
-        flags = earliest_flags(self.prog, [match[1] for match in matches])
-        return [match for match in matches if match[1] in flags]
+    def __init__(self, **options: Any) -> None:
+        super().__init__(allow_abbrev=False, **options)
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        # argparse would leave unknown flags to the top parser, which lacks the command's flags.
+        arguments, unknown = super().parse_known_args(args, namespace)
+        for word in unknown:
+            if word.startswith("--") and word != "--":
+                flag = word.partition("=")[0]
+                self.error(f"unknown flag {flag}{_suggestion(flag, self._option_string_actions)}")
+        return arguments, unknown
 
     def print_help(self, file: Any = None) -> None:
         with suppress(OSError):  # a closed pipe; argparse ignores it too, except in early 3.11
@@ -69,6 +73,15 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         self.exit(EXIT_USAGE, f"{self.prog}: {without_secrets(message)} (see {self.prog} --help)\n")
+
+
+def _suggestion(unknown: str, flags: Collection[str]) -> str:
+    """Name the flags that ``unknown`` abbreviates, or else the most similar one."""
+    from difflib import get_close_matches
+
+    meant = [flag for flag in flags if flag.startswith(unknown)]
+    meant = meant or get_close_matches(unknown, flags, n=1, cutoff=0.75)
+    return f"; did you mean {' or '.join(meant)}?" if meant else ""
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -7,7 +7,6 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Literal
 
 from laminar.errors import ConfigError
-from laminar.support.deprecation import deprecated
 from laminar.support.paths import user_path
 
 if TYPE_CHECKING:
@@ -99,10 +98,3 @@ def check_order(config: DataclassInstance, *names: str) -> None:
                 f"{smaller} ({getattr(config, smaller)}) must not exceed "
                 f"{larger} ({getattr(config, larger)})"
             )
-
-
-def warn_if_set(config: DataclassInstance, advice: str, *names: str) -> None:
-    """Warn about each of the deprecated settings ``names`` that differs from its default."""
-    for setting in fields(config):
-        if setting.name in names and getattr(config, setting.name) != setting.default:
-            deprecated(f"{type(config).__name__}.{setting.name}", advice)

@@ -5,10 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from laminar.config.arguments import checks_arguments
-from laminar.config.checks import MIB, check_order, check_positive, expand_paths, warn_if_set
+from laminar.config.checks import MIB, check_order, check_positive, expand_paths
 from laminar.errors import ConfigError
-
-_FORGOTTEN_MAX = 16384
 
 
 @checks_arguments()
@@ -28,28 +26,8 @@ class DatagramConfig:
     sender_idle_s: float = 600.0
     """Idle time after which a sender can be evicted from a full replay table."""
 
-    amplification_max: int = 3
-    """Deprecated and has no effect; remove it."""
-
-    addresses_max: int = 16384
-    """Deprecated and has no effect; remove it."""
-
-    proof_lifetime_s: float = 600.0
-    """Deprecated and has no effect; remove it."""
-
-    cookie_lifetime_s: float = 60.0
-    """Deprecated and has no effect; remove it."""
-
     def __post_init__(self) -> None:
         check_positive(self)
-        warn_if_set(
-            self,
-            "remove it; a reply to an unknown address is never larger than the request",
-            "amplification_max",
-            "addresses_max",
-            "proof_lifetime_s",
-            "cookie_lifetime_s",
-        )
         if not 512 <= self.datagram_bytes_max <= 65507:
             raise ConfigError(
                 "datagram_bytes_max must be between 512 and 65507 (the UDP limit), got "
@@ -177,7 +155,7 @@ class GossipConfig:
     nodes_max: int = 8192
     """Maximum known nodes, including dead ones. Further nodes are ignored."""
 
-    forgotten_max: int = _FORGOTTEN_MAX
+    forgotten_max: int = 16384
     """Maximum records of removed nodes, which keep stale gossip from reviving them."""
 
     keys_max: int = 4096
@@ -201,20 +179,7 @@ class GossipConfig:
     leave_timeout_s: float = 2.0
     """Maximum wait for a peer to acknowledge a graceful leave."""
 
-    priority_prefixes: tuple[str, ...] = ("gossip:", "shuffle:addr")
-    """Deprecated. Keys with a prefix added here are sent before other nodes' ordinary keys."""
-
-    graves_max: int = _FORGOTTEN_MAX
-    """Deprecated name of ``forgotten_max``."""
-
-    key_step_timeout_s: float = 30.0
-    """Timeout of each step of the deprecated ``laminar keys rotate``."""
-
     def __post_init__(self) -> None:
         check_positive(self)
-        warn_if_set(self, "remove it and write urgent keys first", "priority_prefixes")
-        warn_if_set(self, "use forgotten_max", "graves_max")
-        if self.forgotten_max == _FORGOTTEN_MAX:
-            object.__setattr__(self, "forgotten_max", self.graves_max)
         if self.phi_threshold > 100:
             raise ConfigError(f"phi_threshold must be at most 100, got {self.phi_threshold!r}")

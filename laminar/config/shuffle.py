@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import Final, Literal
+from typing import Final
 
 from laminar.config.arguments import checks_arguments
 from laminar.config.checks import (
@@ -22,8 +22,6 @@ from laminar.config.checks import (
     expand_paths,
 )
 from laminar.errors import ConfigError
-from laminar.support.deprecation import deprecated
-from laminar.support.pickles import defaults_when_unpickled
 
 NETWORK_MEMORY_BYTES: Final = 192 * MIB
 
@@ -53,7 +51,6 @@ class _Default(IntEnum):
 
 
 @checks_arguments()
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
     """Paths of the PEM files for mutual TLS 1.3.
@@ -74,7 +71,7 @@ class TlsConfig:
 
     large_records: bool = True
     """After the handshake, use AES-GCM records of up to 2 MiB, which are much faster than those of
-    TLS. A connection stays plain TLS if either side sets this to false, or is older than 0.7.0."""
+    TLS. A connection stays plain TLS if either side sets this to false."""
 
     def __post_init__(self) -> None:
         check_boolean(self, "large_records")
@@ -82,7 +79,6 @@ class TlsConfig:
 
 
 @checks_arguments()
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class ShuffleConfig:
     """Settings of a sender or receiver. Both sides of a connection name the same ``cluster``."""
@@ -193,10 +189,6 @@ class ShuffleConfig:
     stall_warning_s: float = 30.0
     """A send, barrier alignment or checkpoint that waits this long logs what it waits for."""
 
-    schema_change: Literal["announce", "refuse"] | None = None
-    """Deprecated. When the schema of a channel changes, ``"announce"`` delivers ``SchemaChanged``
-    before the batch, and ``"refuse"`` raises ``SchemaError`` at the sender."""
-
     network_memory_bytes: int | None = None
     """Memory for all rows that a node has queued, received or prefetched, with any number of peers.
 
@@ -219,12 +211,6 @@ class ShuffleConfig:
     and restore it afterwards. An interval that the program has set is never changed."""
 
     def __post_init__(self) -> None:
-        if self.schema_change not in (None, "announce", "refuse"):
-            raise ConfigError(
-                f"schema_change must be 'announce' or 'refuse', got {self.schema_change!r}"
-            )
-        if self.schema_change is not None:
-            deprecated("ShuffleConfig.schema_change", "compare batch.schema in the consumer")
         if not 1 <= len(self.cluster) <= 128:
             raise ConfigError(f"cluster must have 1 to 128 characters, got {len(self.cluster)}")
         check_positive(self)

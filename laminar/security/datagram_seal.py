@@ -23,8 +23,7 @@ import hashlib
 import hmac
 import struct
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -46,7 +45,6 @@ UNSEALED: Final = bytes(KEY_ID_BYTES)
 """The key id of an unencrypted datagram."""
 
 _HEADER: Final = struct.Struct(f"<B4s{KEY_ID_BYTES}s{SALT_BYTES}sQ")
-_KEY_ID_AT: Final = 5
 _OLD_KEY_ID_BYTES: Final = 4
 """Release 5d7eed5 used the same version number with shorter key ids."""
 
@@ -141,7 +139,6 @@ class DatagramSealer:
             self._config.senders_max, self._config.sender_idle_s
         )
         self._opened = 0
-        self._reply_key: tuple[bytes, bytes] | None = None
         self._refusals = Refusals()
 
     @property
@@ -160,17 +157,6 @@ class DatagramSealer:
             refused_from=MappingProxyType(dict(self._refusals.sources)),
         )
 
-    @contextmanager
-    def replying_to(self, datagram: bytes) -> Iterator[None]:
-        """Within the block, encrypt with the key of ``datagram`` if the keyring has it."""
-        identity = datagram[_KEY_ID_AT : _KEY_ID_AT + KEY_ID_BYTES]
-        key = None if self._keyring is None else self._keyring.key(identity)
-        self._reply_key = None if key is None else (identity, key)
-        try:
-            yield
-        finally:
-            self._reply_key = None
-
     def seal(self, payload: bytes) -> bytes:
         """Return a datagram that holds ``payload``, sealed with the primary key."""
         if len(payload) > self.payload_bytes_max:
@@ -179,8 +165,7 @@ class DatagramSealer:
                 f"{self.payload_bytes_max}"
             )
         number, self._number = self._number, self._number + 1
-        primary = (UNSEALED, None) if self._keyring is None else self._keyring.primary
-        identity, key = self._reply_key or primary
+        identity, key = (UNSEALED, None) if self._keyring is None else self._keyring.primary
         header = _HEADER.pack(VERSION, self._cluster_id, identity, self._salt, number)
         inside = self._preamble + payload
         if key is None:

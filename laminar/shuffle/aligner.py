@@ -46,7 +46,6 @@ from laminar.wire.messages import (
     Data,
     End,
     Idle,
-    SchemaChanged,
     Watermark,
 )
 
@@ -61,7 +60,7 @@ class Superseded:
     by: CheckpointId
 
 
-AlignedMessage: TypeAlias = ChannelMessage | SchemaChanged | Superseded
+AlignedMessage: TypeAlias = ChannelMessage | Superseded
 """A message that the aligner emits."""
 
 Aligned: TypeAlias = tuple[NodeId | None, AlignedMessage]

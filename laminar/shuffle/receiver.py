@@ -39,7 +39,6 @@ from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
-from laminar.support.deprecation import deprecated
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import sleep_awake
@@ -370,24 +369,6 @@ class ShuffleReceiver:
             certificates=self.acceptor.certificates,
             memory_bytes=self._peers.budget.used_bytes,
         )
-
-    def consumed(self, session: InboundSession) -> None:
-        """Deprecated: send the credit that ``session`` owes now."""
-        deprecated("ShuffleReceiver.consumed", "recv() returns credit by itself")
-        session.wake()
-
-    def broken(self, session: InboundSession, error: ProtocolError, teller: Inbox) -> RemoteError:
-        """Deprecated: cut ``session`` off, and return the error for the consumer of ``teller``."""
-        deprecated("ShuffleReceiver.broken", "use peer_died(); recv() closes unreadable channels")
-        self._drops[error.reason] += 1
-        for channel in session.channels.values():
-            if channel.mailbox is teller:
-                channel.mailbox = None  # its consumer gets the returned error instead
-        self._lose(session, f"was disconnected: {error}")
-        connection = self._connections.get(session.peer)
-        if connection is not None and connection.session is session:
-            connection.cut()
-        return PeerLostError(f"peer {session.peer} was disconnected: {error}", peer=session.peer)
 
     # -- connections ---------------------------------------------------------------------
 

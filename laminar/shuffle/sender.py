@@ -47,7 +47,6 @@ from laminar.shuffle.outbound.link_statistics import statistics_of
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
-from laminar.support.deprecation import deprecated
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import TimeSlice
@@ -178,11 +177,6 @@ class ShuffleSender:
         if link is not None:
             link.peer_restarted(incarnation)
 
-    def outlive(self, incarnation: int) -> None:
-        """Deprecated: begin new sessions with at least ``incarnation``."""
-        deprecated("ShuffleSender.outlive", "set ShuffleSender.incarnation")
-        self.incarnation = Incarnation(max(self.incarnation, incarnation))
-
     async def send_to(self, peer: str, message: Sendable) -> None:
         """Send ``message`` to ``peer`` in order on its channel.
 
@@ -197,7 +191,7 @@ class ShuffleSender:
         """
         link = self._links.get(peer)
         if link is not None and type(message) is Data and self._joined < JOINED_MAX:
-            channel = link.session.channels.get(message.channel) if message.vnode is None else None
+            channel = link.session.channels.get(message.channel)
             if channel is not None and not channel.waiting and channel.join(message.batch):
                 self._joined += 1  # the first pending batch has already woken the writer
                 return
@@ -226,7 +220,7 @@ class ShuffleSender:
                 raise UnknownPeerError(_unknown(peer))
             link = self._start_link(peer)
         if isinstance(message, Data) and _is_foreign(message):
-            message = Data(copied(single_batch(message.batch)), message.channel, message.vnode)
+            message = Data(copied(single_batch(message.batch)), message.channel)
         if not link.offer(message):
             raise Backpressure(f"no credit for {peer} on {message.channel!r}")
 

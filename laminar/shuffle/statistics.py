@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from laminar.model import CheckpointId, NodeId
-from laminar.support.pickles import defaults_when_unpickled
 from laminar.support.reloading import ReloadStatistics
 
 
@@ -154,7 +153,6 @@ class StoreStatistics:
         )
 
 
-@defaults_when_unpickled
 @dataclass(frozen=True, slots=True)
 class RetainedStatistics:
     """A snapshot of a node's retained output, and of its fetches."""

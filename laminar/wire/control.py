@@ -26,10 +26,6 @@ FINGERPRINT_NAMES_MAX = 128
 REFUSED = "the channel was refused: "
 """Begins the reason of a STOP for a channel that never had a consumer. Part of the protocol."""
 U64_MAX = 2**64 - 1
-VNODE_MAX = 2**31 - 1
-
-VNODE = struct.Struct("<q")
-"""Prefix of a DATA body with the VNODE flag; eight bytes keep Arrow aligned."""
 
 TOO_OLD: Final = "runs Laminar release 5d7eed5, which is too old: upgrade it"
 
@@ -142,19 +138,6 @@ def decode_fingerprint(body: bytes) -> dict[str, str]:
     return _decode_fingerprint(body).values
 
 
-def encode_vnode(vnode: int | None) -> bytes:
-    """The prefix of a DATA body; raises :class:`~laminar.errors.ConfigError` out of range."""
-    return b"" if vnode is None else VNODE.pack(_index("a vnode", vnode, VNODE_MAX))
-
-
-def decode_vnode(prefix: bytes) -> int:
-    """The inverse of :func:`encode_vnode`."""
-    vnode = int.from_bytes(prefix, "little")
-    if len(prefix) != VNODE.size or vnode > VNODE_MAX:
-        raise ProtocolError("arrow", f"invalid vnode {prefix!r}")
-    return vnode
-
-
 def check_channel_name(name: str) -> None:
     """Raise :class:`~laminar.errors.ConfigError` when a channel cannot have that name."""
     if not isinstance(name, str):
@@ -242,12 +225,12 @@ def decode_timestamp(body: bytes) -> int:
         raise ProtocolError("control", f"Watermark of {len(body)} bytes") from error
 
 
-def _index(what: str, value: int, maximum: int = U64_MAX) -> int:
+def _index(what: str, value: int) -> int:
     """Convert a caller's integer of any type to ``int``, and check its range."""
     try:
         number = operator.index(value)
     except TypeError as error:
         raise ConfigError(f"{what} must be an integer, got {value!r}") from error
-    if not 0 <= number <= maximum:
-        raise ConfigError(f"{what} must be an integer from 0 to {maximum}, got {value!r}")
+    if not 0 <= number <= U64_MAX:
+        raise ConfigError(f"{what} must be an integer from 0 to {U64_MAX}, got {value!r}")
     return number

@@ -35,6 +35,7 @@ VERSION_INTERNAL = 4
 
 HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size
+TAG_BYTES = 8
 
 GREETING_BODY_BYTES_MAX = 4 * 1024
 """Largest frame body accepted before the handshake completes."""
@@ -92,8 +93,8 @@ SEQUENCED_MAX: Final = 15
 class Flag:
     """Bits of a frame's header. The first three are those of DATA frames."""
 
-    VNODE: Final = 1
-    """The body starts with the deprecated ``Data.vnode``."""
+    TAGGED: Final = 1
+    """The body starts with :data:`TAG_BYTES` that the receiver skips. Only 0.7.0 sends it."""
     STREAM_START: Final = 2
     """The body starts a new Arrow IPC stream: it begins with the schema."""
     COMPRESSED: Final = 4

@@ -12,7 +12,7 @@ input, so their types declare every constraint that :mod:`.control` checks.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import IntEnum
 from typing import Annotated, Final, TypeAlias
 
@@ -22,7 +22,6 @@ from msgspec import Meta, Struct
 from laminar.config import KEYS_MAX
 from laminar.model import NODE_ID_LENGTH_MAX, BarrierFlags, CheckpointBarrier, Incarnation, NodeId
 from laminar.security.keyring import KEY_ID_BYTES
-from laminar.support.deprecation import deprecated
 
 DEFAULT_CHANNEL = "default"
 
@@ -31,30 +30,11 @@ NONCE_BYTES: Final = 32
 PROOF_BYTES: Final = 32
 
 
-@dataclass(slots=True, unsafe_hash=True, init=False)
+@dataclass(slots=True, unsafe_hash=True)
 class Data:
     """A batch of rows on a channel."""
 
     batch: pa.RecordBatch
-    channel: str = DEFAULT_CHANNEL
-    vnode: int | None = field(default=None, repr=False)
-    """Deprecated: a routing tag, 0 to 2**31 - 1, that is delivered with the batch."""
-
-    def __init__(
-        self, batch: pa.RecordBatch, channel: str = DEFAULT_CHANNEL, vnode: int | None = None
-    ) -> None:
-        self.batch = batch
-        self.channel = channel
-        self.vnode = vnode
-        if vnode is not None:
-            deprecated("Data.vnode", "use HashPartitioner.vnodes(batch), or send it as a column")
-
-
-@dataclass(frozen=True, slots=True)
-class SchemaChanged:
-    """Deprecated: precedes a batch with a new schema, under ``schema_change="announce"``."""
-
-    schema: pa.Schema
     channel: str = DEFAULT_CHANNEL
 
 
@@ -206,5 +186,5 @@ class EndSummary(Struct, frozen=True, omit_defaults=True, rename={"input_incarna
 ChannelMessage: TypeAlias = Data | Barrier | Watermark | End
 """What a user sends."""
 
-Message: TypeAlias = ChannelMessage | SchemaChanged | Close
+Message: TypeAlias = ChannelMessage | Close
 """What a user receives."""

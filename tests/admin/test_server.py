@@ -1,16 +1,19 @@
 """The admin server's listener, host check and lifecycle, over real sockets."""
 
 import socket
+from contextlib import suppress
 from dataclasses import replace
 
 import aiohttp
 import anyio
 import pytest
 
+from laminar.admin.client import AdminClient
 from laminar.admin.server import Admin
 from laminar.config import AdminConfig
-from laminar.errors import ClosedError, ConfigError, StreamBrokenError
+from laminar.errors import AdminRefusedError, ClosedError, ConfigError, StreamBrokenError
 from laminar.net.address import parse_addr
+from laminar.node.config import NodeConfig
 from laminar.node.node import Node
 from tests.admin.clients import config_of, get_error, get_json, read_event, served_node
 from tests.conftest import BACKENDS
@@ -138,3 +141,26 @@ async def test_server_can_be_cancelled_while_serving():
         assert await response.content.readline() == b""
         with pytest.raises(aiohttp.ClientConnectionError):
             await client.get(f"{url}/healthz")
+
+
+@limited
+async def test_the_server_applies_its_request_size_limit():
+    limits = AdminConfig(request_bytes_max=10)
+    async with Node(NodeConfig("a", admin="127.0.0.1:0", admin_server=limits)) as node:
+        async with AdminClient(node.admin_addr) as client:
+            with pytest.raises(AdminRefusedError) as caught:
+                await client.change("PUT", "/metadata/k", bytes(11))
+        assert caught.value.status == 413
+
+
+@limited
+async def test_the_server_closes_an_idle_connection():
+    limits, reply = AdminConfig(idle_timeout_s=0.05), b""
+    async with Node(NodeConfig("a", admin="127.0.0.1:0", admin_server=limits)) as node:
+        host, port = node.admin_addr.split(":")
+        while not reply:  # the timeout starts on accept, so it can expire before the request
+            with suppress(anyio.BrokenResourceError):
+                async with await anyio.connect_tcp(host, int(port)) as stream:
+                    await stream.send(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                    reply = b"".join([chunk async for chunk in stream])
+    assert b" 200 " in reply

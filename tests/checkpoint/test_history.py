@@ -1,5 +1,6 @@
 """How a new coordinator reads an intact or damaged log."""
 
+import msgspec
 import pytest
 
 from laminar.checkpoint.history import History, is_finished, read_history
@@ -149,3 +150,7 @@ def test_a_replaced_coordinator_is_fenced_after_the_log_is_trimmed(log):
     with pytest.raises(AlreadyExistsError):
         log.append(2, checkpoint(9))
     assert read_history(log).checkpoint.id == 3
+
+
+def test_the_incarnation_of_a_checkpoint_keeps_its_stored_name():
+    assert msgspec.to_builtins(checkpoint(1, incarnation="abc"))["life"] == "abc"

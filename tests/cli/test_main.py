@@ -34,6 +34,27 @@ def test_invalid_sizes_are_refused(text):
         size(text)
 
 
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--work 3", "laminar shuffle: unknown flag --work; did you mean --workers? (see"),
+        ("--wokrers=3", "unknown flag --wokrers; did you mean --workers?"),
+        ("--part 3", "did you mean --partitions or --partition-by?"),
+        ("--zebra", "unknown flag --zebra (see laminar shuffle --help)"),
+    ],
+)
+def test_an_abbreviated_or_misspelt_flag_is_refused_with_the_full_name(flags, message, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["shuffle", "in", "--by", "a", "--out", "o", *flags.split()])
+    assert message in capsys.readouterr().err
+
+
+def test_the_flags_of_an_action_are_not_abbreviated(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main(["keys", "show", "file", "--js"])
+    assert "keys show: unknown flag --js; did you mean --json?" in capsys.readouterr().err
+
+
 def test_defaults():
     arguments = build_parser().parse_args(["shuffle", "in", "--by", "a", "--out", "o"])
     assert arguments.inputs == ["in"]

@@ -5,18 +5,15 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import astuple, replace
 
 import anyio
-import pyarrow as pa
 import pytest
 
 import laminar
-from laminar import Data, End, ShuffleReceiver, ShuffleSender
+from laminar import Data, End
 from laminar.net.tcp import TcpNetwork
 from laminar.testing.certificates import Authority
-from laminar.wire.messages import SchemaChanged
 from laminar.wire.probe import Prober
 from tests.compat.releases import PEER_RELEASES, release
 from tests.shuffle.endpoints import SMALL, cluster
-from tests.shuffle.retained.nodes import member
 from tests.wiring import eventually, limited, numbered, rows_of
 
 KEY = b"k" * 32
@@ -152,122 +149,3 @@ async def test_5d7eed5_is_reported_as_too_old_in_both_directions(caplog):
         for name in ("new", "doctor", "doctor"):
             with pytest.raises(laminar.ProtocolError, match=too_old):
                 await Prober(name, "laminar", [KEY], TcpNetwork(), 20).probe(address)
-
-
-@limited
-async def test_vnodes_survive_coalescing_and_splitting():
-    tags = [(1, None), (1, 0), (1, 7), (1, None), (3000, 8), (30_000, 2**31 - 1)]
-    with pytest.warns(DeprecationWarning, match="Data.vnode"):
-        *messages, invalid = [Data(numbered(0, n), "c", vnode) for n, vnode in [*tags, (1, -1)]]
-
-    async def send():
-        for message in (*messages, End("c")):
-            await a.sender.send_to("b", message)
-
-    async with AsyncExitStack() as stack:
-        a, b = (await cluster(stack, "ab", replace(SMALL, coalesce_bytes=4096))).values()
-        with pytest.raises(laminar.ConfigError, match="a vnode"):
-            await a.sender.send_to("b", invalid)
-        got = []
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(send)
-            while isinstance(data := (await b.receiver.recv())[1], Data):
-                got += [(row, data.vnode) for row in rows_of(data.batch)]
-    assert got == [(row, vnode) for rows, vnode in tags for row in range(rows)]
-
-
-def with_policy(policy):
-    with pytest.warns(DeprecationWarning, match="schema_change"):
-        return replace(SMALL, schema_change=policy)
-
-
-FIRST, OTHER = numbered(0, 1), pa.record_batch({"text": ["x"]})
-
-
-@limited
-async def test_a_schema_change_is_announced():
-    def announced(on):
-        return [Data(FIRST, on), SchemaChanged(OTHER.schema, on), Data(OTHER, on), Data(OTHER, on)]
-
-    async with AsyncExitStack() as stack:
-        a, b = (await cluster(stack, "ab", with_policy("announce"))).values()
-        by = laminar.BroadcastPartitioner(["a", "b"])
-        both = [node.exchange(partitioner=by, inputs=["a"]) for node in (a, b)]
-        for batch in (FIRST, OTHER, OTHER):
-            await a.sender.send_to("b", Data(batch, "plain"))
-            await both[0].send(batch)
-        assert [(await b.receiver.recv())[1] for _ in range(4)] == announced("plain")
-        for exchange in both:
-            assert [(await anext(exchange))[1] for _ in range(4)] == announced("orders")
-
-
-@limited
-async def test_a_schema_change_is_refused_by_sender_exchange_and_receiver():
-    async with AsyncExitStack() as stack:
-        a, b = (await cluster(stack, "ab", with_policy("refuse"))).values()
-        local = a.exchange(partitioner=laminar.SinglePartitioner("a"))
-        for send in (local.send, lambda batch: a.sender.send_to("b", Data(batch))):
-            await send(FIRST)
-            with pytest.raises(laminar.SchemaError, match="may not change"):
-                await send(OTHER)
-        async with ShuffleSender("lax") as lax:
-            lax.register_peer("b", b.receiver.local_addr)
-            for batch in (FIRST, OTHER):
-                await lax.send_to("b", Data(batch, "c"))
-        assert await b.receiver.channel("c").recv() == ("lax", Data(FIRST, "c"))
-        with pytest.raises(laminar.ProtocolError, match="may not change"):
-            await b.receiver.channel("c").recv()
-        assert b.receiver.drops == {"schema": 1}
-
-
-@limited
-async def test_outlive_consumed_and_broken():
-    async with ShuffleReceiver.bind("b") as receiver, ShuffleSender("a", incarnation=1) as sender:
-        for incarnation in (9, 5):
-            with pytest.warns(DeprecationWarning, match="outlive"):
-                sender.outlive(incarnation)
-        sender.register_peer("b", receiver.local_addr)
-        await sender.send_to("b", Data(FIRST))
-        await receiver.recv()
-        session = receiver._peers.sessions["a"]
-        assert session.incarnation == 9
-        with pytest.warns(DeprecationWarning, match="consumed"):
-            receiver.consumed(session)
-        await eventually(lambda: sender.progress("b", "default") == (1, 1))
-        with pytest.warns(DeprecationWarning, match="broken"):
-            loss = receiver.broken(session, laminar.ProtocolError("x", "y"), receiver.channel("c"))
-        with pytest.raises(laminar.PeerLostError, match=str(loss)):
-            await receiver.recv()
-
-
-SHUFFLES = """
-import sys, laminar, numpy as np, pyarrow as pa
-config = laminar.NodeConfig("old", seeds=(sys.argv[1],))
-with laminar.connect(config) as node, node.shuffle("s", by="id", nodes=node.ready(2)) as shuffle:
-    shuffle.insert(pa.table({"id": np.arange(500_000)}))
-    shuffle.finish()
-    print(sum(reader.read_all().num_rows for _, reader in shuffle), flush=True)
-    sys.stdin.read()
-"""
-
-
-@pytest.mark.slow
-def test_a_node_without_retained_output_is_a_peer_for_everything_else():
-    old, rows = release("88005f8"), pa.table({"id": range(500_000)})
-    with member("new", network_memory_bytes=1 << 20) as node:
-        with member("old", node.local_addr) as before_the_rollback:
-            node.ready(2, timeout_s=60)
-            output = before_the_rollback.write_shuffle("s", rows)
-        with node.watch_members() as changes:
-            next(it for it in changes if it.state.gone)
-        command = [*old.python, "-c", SHUFFLES, node.local_addr]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        with (
-            subprocess.Popen(command, env=old.environment, **pipes) as peer,
-            node.shuffle("s", by="id", nodes=node.ready(2, timeout_s=60)) as shuffle,
-        ):
-            shuffle.insert(rows)
-            with pytest.raises(laminar.OutputLostError, match="a release without retained output"):
-                node.read_shuffle(output).read_all()
-            shuffle.finish()
-            assert sum(shuffle.partition_rows.values()) + int(peer.stdout.readline()) == 1_000_000

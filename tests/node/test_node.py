@@ -10,10 +10,11 @@ from itertools import permutations
 import anyio
 import pytest
 
+from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.cluster.memory import InMemoryKv
-from laminar.config import ShuffleConfig
+from laminar.config import GossipConfig, ShuffleConfig
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -304,3 +305,23 @@ async def test_error_of_the_block_is_not_wrapped():
     with pytest.raises(ZeroDivisionError):
         async with Node(config_of("a")):
             raise ZeroDivisionError
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@limited
+async def test_a_guest_is_not_listed_once_gone(crashes):
+    config = GossipConfig(interval_s=0.03, leave_timeout_s=0.1)
+    async with Node(NodeConfig("a", gossip=config)) as node, node.watch_members() as changes:
+        guest = GossipAgent("g", "127.0.0.1:0", seeds=[node.local_addr], guest=True, config=config)
+        async with guest:
+            await guest.kv.write("known", "1")
+            async with node.kv.watch("known") as events:
+                await anext(events)
+            if crashes:
+                guest._announce_leave = anyio.lowlevel.checkpoint
+        async for member in changes:
+            if member.state.gone:
+                break
+        assert member.node == "g"
+        await anyio.wait_all_tasks_blocked()
+        await eventually(lambda: list(node.members()) == ["a"])

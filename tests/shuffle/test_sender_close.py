@@ -3,7 +3,7 @@
 # Blocks nest here, and what raises is often a whole block.
 # ruff: noqa: PT012, SIM117
 
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import replace
 
 import anyio
@@ -257,3 +257,18 @@ async def test_a_receiver_that_leaves_after_the_last_row_is_no_loss():
                         await sender.send_to("b", Data(numbered(start, 100)))
                     await sender.send_to("b", End())
             await sender.flush()
+
+
+@pytest.mark.parametrize("flushed", [True, False])
+@limited
+async def test_closing_raises_for_discarded_rows_unless_a_flush_confirmed_them(flushed, caplog):
+    with nullcontext() if flushed else pytest.raises(PeerLostError):
+        async with ShuffleSender("a") as sender:
+            async with ShuffleReceiver.bind("b") as receiver:
+                sender.register_peer("b", receiver.local_addr)
+                await sender.send_to("b", Data(numbered(0, 1)))
+                await sender.flush()
+                if not flushed:
+                    await sender.send_to("b", Data(numbered(1, 1)))
+            await sender.wait_dead("b")
+    assert ("b closed without consuming" in caplog.text) == flushed

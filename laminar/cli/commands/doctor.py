@@ -16,7 +16,6 @@ from typing import Any, Final
 import anyio
 
 import laminar
-from laminar.admin.client import AdminClient
 from laminar.cli.admin_request import exit_code
 from laminar.cli.options.common import node_settings
 from laminar.cli.text import printable
@@ -30,7 +29,6 @@ from laminar.node.doctor.diagnosis import Findings, Level, Verdict, diagnose, na
 from laminar.node.doctor.doctor import Doctor
 from laminar.node.settings import read_config
 from laminar.node.shared_port import at_port_of
-from laminar.support.deprecation import deprecated
 from laminar.support.units import plural
 
 EXIT_WRONG: Final = 1
@@ -45,13 +43,11 @@ def run(arguments: argparse.Namespace) -> int:
     """
     if not arguments.timeout > 0:
         raise ConfigError(f"--timeout must be greater than 0, got {arguments.timeout:g}")
-    if arguments.admin:
-        deprecated("`laminar doctor --admin`", "use --seed or --config")
     wrong = 0
 
     async def work() -> None:
         nonlocal wrong
-        config, started = await _settings(arguments), anyio.current_time()
+        config, started = _settings(arguments), anyio.current_time()
         local = _local_addr(arguments, config)
         if not (local or config.seeds or config.peers or config.etcd):
             raise ConfigError(
@@ -74,21 +70,11 @@ def run(arguments: argparse.Namespace) -> int:
     return code or (EXIT_WRONG if wrong else code)
 
 
-async def _settings(arguments: argparse.Namespace) -> NodeConfig:
+def _settings(arguments: argparse.Namespace) -> NodeConfig:
     overrides = node_settings(arguments)
     host = re.sub(r"[^0-9A-Za-z.-]", "-", platform.node())[: NODE_ID_LENGTH_MAX // 2]
     overrides.setdefault("node", f"doctor-{host}")
-    queried = None
-    if arguments.admin:
-        async with AdminClient(arguments.admin.removeprefix("http://").rstrip("/")) as client:
-            queried = await client.get("/statistics")
-        overrides.setdefault("shuffle.cluster", queried["cluster"])
-    config = read_config(arguments.config, environ=os.environ, overrides=overrides)
-    if queried and not (arguments.seed or config.peers or config.etcd):
-        if queried["discovery"] is None:
-            return replace(config, seeds=(), peers={queried["node"]: queried["addr"]})
-        return replace(config, seeds=(queried["addr"],))
-    return config
+    return read_config(arguments.config, environ=os.environ, overrides=overrides)
 
 
 def _local_addr(arguments: argparse.Namespace, config: NodeConfig) -> str | None:
@@ -120,7 +106,7 @@ async def _reverse_probe(config: NodeConfig, findings: Findings, timeout_s: floa
             advice = "open this machine's port for TCP and UDP, and check --listen and --advertise"
             verdicts.append(Verdict(Level.WRONG, f"node {node}", text, advice))
     if others := statuses.keys() - nodes:
-        text = "not asked to connect back, which needs gossip and Laminar 0.2"
+        text = "not asked to connect back, which needs gossip"
         verdicts.append(Verdict(Level.NOTE, f"node {names(others)}", text))
     return verdicts
 

@@ -60,10 +60,6 @@ def register(add: Adder) -> None:
         help="address that nodes connect back to (default: --listen)",
     )
     back("--allow-unauthenticated", action="store_true", help="listen beyond loopback without keys")
-    old = doctor.add_argument_group("deprecated")
-    old.add_argument(
-        "--admin", metavar="HOST:PORT", help="read the seed and cluster name from this admin server"
-    )
 
 
 def _expected(text: str) -> int | frozenset[str]:

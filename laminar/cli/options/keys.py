@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from laminar.cli.options.common import Adder, add_command, add_query_options, add_token
+from laminar.cli.options.common import Adder, add_command
 
 EXAMPLES: Final = """\
 examples:
@@ -40,12 +40,3 @@ def register(add: Adder) -> None:
             action.add_argument("id", metavar="ID", help="key id, as listed by `laminar keys show`")
         if name == "show":
             action.add_argument("--json", action="store_true", help="print JSON")
-    title = "deprecated: replace the key of a running cluster through gossip"
-    rotate = actions.add_parser("rotate", help=title, description=f"{title.capitalize()}.")
-    add_query_options(rotate)
-    add_token(rotate)
-    rotate.add_argument(
-        "--skip-dead",
-        action="store_true",
-        help="do not wait for dead members; they need the new key file before they restart",
-    )

@@ -7,21 +7,16 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
-from dataclasses import replace
-from pathlib import Path
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Self
 
 import anyio
 
 from laminar.cluster.gossip.backup import BackupDriver, SharedCore
 from laminar.cluster.gossip.core import GossipCore
-from laminar.cluster.gossip.key_rotation.driver import KeyDriver
-from laminar.cluster.gossip.key_rotation.methods import KeyMethods
 from laminar.cluster.gossip.kv import GossipKv
 from laminar.cluster.gossip.member import Member
 from laminar.cluster.gossip.message_builder import Outgoing
-from laminar.cluster.gossip.slot import GUEST_KEY
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.kv import KvEvent
 from laminar.config import DatagramConfig, GossipConfig
@@ -39,7 +34,6 @@ from laminar.net.tasks import closed_on_error, leave
 from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer, SealStatistics
 from laminar.security.keyring import Keyring
-from laminar.support.deprecation import deprecated
 from laminar.support.time_slice import thread_clock
 from laminar.support.watching import Watchers
 
@@ -47,7 +41,7 @@ LOOKUPS_MAX = 4
 """Maximum number of concurrent DNS lookups."""
 
 
-class GossipAgent(KeyMethods):
+class GossipAgent:
     """Runs the gossip protocol for one node, over UDP.
 
     ::
@@ -73,8 +67,6 @@ class GossipAgent(KeyMethods):
         config: GossipConfig | None = None,
         datagrams: DatagramConfig | None = None,
         network: DatagramNetwork | None = None,
-        keys_file: str | Path | None = None,
-        last_incarnation: int = 0,
         guest: bool = False,
     ) -> None:
         """Prepare ``node`` to gossip at ``listen`` (``host:port``; port 0: any).
@@ -82,17 +74,10 @@ class GossipAgent(KeyMethods):
         ``seeds`` are addresses or DNS names with ports; one reachable seed is enough. ``advertise``
         is the address or DNS name that peers use, if not ``listen``. ``keyring`` encrypts and
         authenticates datagrams; without it, anyone can join. ``incarnation`` must exceed all
-        earlier ones, and defaults to the wall clock. A ``guest`` is not listed after it leaves. A
-        key rotation saves the keyring to ``keys_file``. ``last_incarnation`` is deprecated.
+        earlier ones, and defaults to the wall clock. A ``guest`` is not listed after it leaves.
 
         Raises :class:`~laminar.errors.ConfigError` when ``node`` or an address is not valid.
         """
-        if keys_file is not None and keyring is None:
-            raise ConfigError(f"keys_file requires a keyring: load it from {keys_file}")
-        if last_incarnation:
-            deprecated("GossipAgent(last_incarnation=)", "pass a higher value as `incarnation`")
-            incarnation = max(incarnation or time.time_ns(), last_incarnation + 1)
-        self._keys_file = keys_file
         self._guest = guest
         self._node = node_id(node)
         self._listen = listen
@@ -137,7 +122,7 @@ class GossipAgent(KeyMethods):
             with shared as core:
                 core.set_seeds(self._seeds, clock())
                 if self._guest:
-                    core.announce(GUEST_KEY, "1", clock())
+                    core.mark_as_guest(clock())
             self._wake, self._unresolved = anyio.Event(), anyio.Event()
             tasks = await self._stack.enter_async_context(anyio.create_task_group())
         if isinstance(sock, UdpSocket):
@@ -147,11 +132,6 @@ class GossipAgent(KeyMethods):
         self._tasks = tasks
         self._stopped = anyio.Event()
         self._leave_acknowledged = anyio.Event()
-        if self._keyring is not None:
-            self.key_driver = KeyDriver(
-                shared, self._keyring, self._keys_file, self._config, self._dispatch_events
-            )
-            tasks.start_soon(self.key_driver.run)
         self._dispatch_events()
         tasks.start_soon(self._receive_loop, sock)
         tasks.start_soon(self._tick_loop)
@@ -221,13 +201,6 @@ class GossipAgent(KeyMethods):
             core.unreachable(node, self._now(), incarnation)
         self._dispatch_events()
 
-    async def greet(self, addr: str) -> None:
-        """Deprecated. Start an exchange with the node at the numeric address ``addr``."""
-        deprecated("GossipAgent.greet", "list the address in `seeds`")
-        with self._require_core() as core:
-            outgoing = [] if core.error else [core.greet(addr, self._now(), self._rng)]
-        await self._send(outgoing)
-
     @property
     def error(self) -> NodeIdTakenError | None:
         """The error that stopped the agent, if any."""
@@ -245,9 +218,7 @@ class GossipAgent(KeyMethods):
     def statistics(self) -> GossipStatistics:
         """Return a snapshot of the gossip counters."""
         with self._require_core() as core:
-            found = core.statistics()
-        invalid = self.key_driver.rotation.drops if self.key_driver else 0
-        return replace(found, drops={**found.drops, "keys": invalid}) if invalid else found
+            return core.statistics()
 
     def seal_statistics(self) -> SealStatistics:
         """Return a snapshot of the datagram encryption counters."""
@@ -274,9 +245,7 @@ class GossipAgent(KeyMethods):
                 self._errors["receive"] += 1
                 await anyio.sleep(self._config.interval_s / 10)  # do not spin on a persistent error
                 continue
-            # A node that joins during a rotation can decrypt only the key that it uses itself.
-            sealer = self._sealer if self.key_driver and self.key_driver.rotation.orders else None
-            with shared as core, sealer.replying_to(datagram) if sealer else nullcontext():
+            with shared as core:
                 outgoing = core.on_datagram(source, datagram, shared.now(), self._rng)
             self._dispatch_events()
             await self._send(outgoing)
@@ -396,8 +365,6 @@ class GossipAgent(KeyMethods):
         for event in events:
             if isinstance(event, KvEvent):
                 self.kv.changed(event)
-                if self.key_driver is not None:
-                    self.key_driver.rotation.on_event(event)
             else:
                 self._watchers.changed(event.node, event)
 

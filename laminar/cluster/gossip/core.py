@@ -26,7 +26,7 @@ from laminar.cluster.gossip.messages import Digest, Forgotten, Hint, Kind, Messa
 from laminar.cluster.gossip.own_incarnation import OwnIncarnation
 from laminar.cluster.gossip.peer_selection import PeerSelection
 from laminar.cluster.gossip.phi_accrual import Liveness
-from laminar.cluster.gossip.slot import ADDR_KEY, LEFT_KEY, RESERVED_PREFIX, Slot
+from laminar.cluster.gossip.slot import ADDR_KEY, GUEST_KEY, LEFT_KEY, RESERVED_PREFIX, Slot
 from laminar.cluster.gossip.slot_limits import check_capacity, check_writable
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.gossip.view import Event, View
@@ -150,10 +150,9 @@ class GossipCore:
             self._view.write(key, None, now, None)
             keys.collect(now - self._config.tombstone_s, self._config.tombstones_max)
 
-    def announce(self, key: str, value: str | None, now: float) -> None:
-        """Set or delete a reserved key in the local slot."""
-        if self._own.keys.read(key, now) != value:
-            self._view.write(key, value, now, None)
+    def mark_as_guest(self, now: float) -> None:
+        """Ask the other nodes not to list this one once it is gone."""
+        self._view.write(GUEST_KEY, "1", now, None)
 
     def leave(self, now: float) -> None:
         """Announce a graceful leave. Keep ticking until :attr:`is_leave_acknowledged`."""
@@ -359,11 +358,6 @@ class GossipCore:
             self._builder.push(addr, updates, unresponsive, now, uptime)
             for addr in self._peers.sample(busy, now, rng)
         ]
-
-    def greet(self, addr: str, now: float, rng: Random) -> Outgoing:
-        """Start an exchange with ``addr``, added as a seed: unknown addresses get short replies."""
-        self.set_seeds(tuple(dict.fromkeys([*self._view.seeds, addr])), now)
-        return self._builder.syn(addr, None, True, self.health.uptime(now), rng)
 
     def on_datagram(self, source: str, datagram: bytes, now: float, rng: Random) -> list[Outgoing]:
         """Process a datagram from the address ``source``, and return the replies.

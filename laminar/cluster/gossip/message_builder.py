@@ -68,8 +68,6 @@ class MessageBuilder:
         self._round = 0
         self._priority_rounds = 1
         self._overhead_bytes = len(sealer.seal(b""))
-        # The default prefixes are those of addresses, which FIRST_ITEMS covers.
-        self.priority = tuple({*config.priority_prefixes} - {*GossipConfig().priority_prefixes})
 
     def begin_round(self, round_: int) -> None:
         """Start a round. An update has priority for as many rounds as it needs to spread."""
@@ -369,24 +367,7 @@ class Answer:
                 others.append(rest)
             first.append(delta)
         first.extend(others)
-        return _prioritised(first, self._builder.priority) if self._builder.priority else first
-
-
-def _prioritised(deltas: Iterable[Delta], prefixes: tuple[str, ...]) -> deque[Delta]:
-    """Addresses, then each node's changes up to its last priority key, then the rest.
-
-    A key cannot overtake earlier changes of its own node: a version stands for all before it.
-    """
-    ranked: list[tuple[int, Delta]] = []
-    for delta in deltas:
-        ends = [n for n, item in enumerate(delta.items, 1) if item.key.startswith(prefixes)]
-        if delta.start == 0:
-            ranked.append((0, delta))
-        elif ends and ends[-1] < len(delta.items):
-            ranked += enumerate(delta.split(ends[-1]), 1)
-        else:
-            ranked.append((1 if ends else 2, delta))
-    return deque(delta for _, delta in sorted(ranked, key=lambda pair: pair[0]))
+        return first
 
 
 def _delta(slot: Slot, start: int, now: float) -> Delta:

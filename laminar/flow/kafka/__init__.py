@@ -9,8 +9,7 @@ with imports_of("kafka"):
     from laminar.flow.kafka.formats.avro_format import avro
     from laminar.flow.kafka.formats.interface import Format
     from laminar.flow.kafka.formats.json_format import json
-    from laminar.flow.kafka.pending import WaitingRows
     from laminar.flow.kafka.topic_sink import TopicSink, sink
     from laminar.flow.kafka.topic_source import Topic, source
 
-__all__ = ["Format", "Topic", "TopicSink", "WaitingRows", "avro", "json", "sink", "source"]
+__all__ = ["Format", "Topic", "TopicSink", "avro", "json", "sink", "source"]

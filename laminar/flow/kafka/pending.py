@@ -7,19 +7,15 @@ Kafka before the checkpoint is decided.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
 import msgspec
 import pyarrow as pa
 
-from laminar.arrow.compaction import to_ipc_stream
 from laminar.flow.kafka.encoding import MessageEncoder
 from laminar.flow.staging.stored_parts import PartWriter
 from laminar.state.snapshot import Json
-from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
-from laminar.support.deprecation import deprecated
 from laminar.support.format_versions import check_version
 
 FORMAT: Final = 2
@@ -70,23 +66,3 @@ class PendingMessages:
         checksums = tuple(part.checksum for part in self._parts.finish())
         prepared = msgspec.structs.replace(self._empty, checksums=checksums)
         return msgspec.to_builtins(prepared) if checksums else None
-
-
-class WaitingRows:
-    """Deprecated: a transaction in format version 1."""
-
-    def __init__(self, folder: Path, name: str) -> None:
-        deprecated("kafka.WaitingRows", "use kafka.sink(...).begin()")
-        self._folder, self._name = folder, name
-        self._held: list[pa.RecordBatch] = []
-
-    def write(self, batch: pa.RecordBatch) -> None:
-        """See :class:`.Transaction`."""
-        self._held.append(batch)
-
-    def prepare(self) -> Json:
-        """See :class:`.Transaction`."""
-        if not self._held:
-            return None
-        FolderStore(self._folder).create(f"{self._name}.arrow", to_ipc_stream(self._held))
-        return self._name

@@ -49,7 +49,7 @@ async def request_callbacks(
         if nodes:
             # A new id, because config.node may be that of a running node.
             own, incarnation = (
-                replace(config, node=guest, keys_file=None),
+                replace(config, node=guest),
                 Incarnation(time.time_ns()),
             )
             network, agent = await join_gossip(

@@ -60,7 +60,6 @@ async def join_gossip(
             advertise=config.advertise,
             cluster=config.shuffle.cluster,
             keyring=keyring,
-            keys_file=config.keys_file,
             incarnation=incarnation,
             config=config.gossip,
             datagrams=config.datagrams,

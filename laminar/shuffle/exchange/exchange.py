@@ -114,7 +114,6 @@ class Exchange:
             self._completeness,
             self._losses,
             self._check_fingerprint,
-            announces=receiver.config.schema_change == "announce",
         )
         self._monitor = InputMonitor(sender, receiver, self._inbox, self._output)
         self._calls = SendCalls(self._steps, self._output, self._monitor, self._check_open)

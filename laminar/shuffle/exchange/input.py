@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 
 import anyio
 
-from laminar.arrow.known_schema import SchemaWatch
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, PeerLostError, ProtocolError, RemoteError
 from laminar.model import CheckpointId, NodeId
@@ -22,11 +20,11 @@ from laminar.shuffle.exchange.roles import Roles
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Gone, Item, label, origin_of
 from laminar.shuffle.network_memory import UNLIMITED
-from laminar.wire.messages import Close, Data, End, SchemaChanged
+from laminar.wire.messages import Close, Data, End
 
 
 class ExchangeInput:
-    """Feeds ``aligner`` from ``inbox``. With ``announces``, a schema change is an event."""
+    """Feeds ``aligner`` from ``inbox``."""
 
     def __init__(
         self,
@@ -37,8 +35,6 @@ class ExchangeInput:
         completeness: Completeness,
         losses: OutboundLosses,
         check_fingerprint: Callable[[NodeId, Fingerprint], None],
-        *,
-        announces: bool,
     ) -> None:
         self.channel = channel
         self._inbox, self._aligner, self._roles = inbox, aligner, roles
@@ -47,10 +43,6 @@ class ExchangeInput:
         self.events: deque[Aligned] = deque()
         """Events that the aligner has emitted and that are not yet delivered."""
         self._stranger_reported = False
-        self._announces = announces
-        self._schemas: dict[NodeId, SchemaWatch] = defaultdict(
-            partial(SchemaWatch, channel, "announce")
-        )
 
     def check_reruns(self, input_incarnation: Callable[[NodeId], int]) -> None:
         """Raise if an input that waits for nothing from here has restarted and sends again."""
@@ -184,14 +176,7 @@ class ExchangeInput:
             self.events += self._aligner.leave(peer, anyio.current_time())
             self._wake_when_done()
             raise
-        if (
-            self._announces
-            and isinstance(message, Data)
-            and self._schemas[peer].changed(message.batch.schema)
-        ):
-            self.events.append((peer, message))
-            return peer, SchemaChanged(message.batch.schema, self.channel)
-        if isinstance(message, (Data, SchemaChanged)):
+        if isinstance(message, Data):
             return peer, message
         self.events += self._aligner.process(peer, message, anyio.current_time())
         if isinstance(message, End):

@@ -12,7 +12,7 @@ import pyarrow as pa
 from laminar.arrow.compaction import PINNED_TIMES_MAX, unpin
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.ipc_limits import check_carried
-from laminar.arrow.known_schema import KnownSchema, SchemaWatch
+from laminar.arrow.known_schema import KnownSchema
 from laminar.errors import (
     Backpressure,
     ChannelClosedError,
@@ -67,7 +67,6 @@ class ExchangeOutput:
         self._partitioner = partitioner
         self._nodes = partitioner.nodes
         self._agreement, self._roles = agreement, roles
-        self._schemas = SchemaWatch(channel, sender.config.schema_change)
         self._sendable = KnownSchema(pa.schema([]))
         """The last schema that was found to survive the wire."""
         self._shared = SharedStream(channel, sender.config)
@@ -208,7 +207,6 @@ class ExchangeOutput:
             parts = [(node, part) for node, part in parts if node not in self.stopped]
         if unsent is not None and unsent.begun:
             parts = self._detached(batch, parts)
-        self._schemas.changed(batch.schema)
         if self._without_schema and not parts and not batch.num_rows and batch.num_columns:
             parts = [(node, batch) for node in self._nodes if node in self._without_schema]
         messages = self._messages(batch.schema, parts)

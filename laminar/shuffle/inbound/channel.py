@@ -6,25 +6,15 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from laminar.arrow.codec import BatchDecoder
-from laminar.arrow.known_schema import SchemaWatch
 from laminar.config import ShuffleConfig
-from laminar.errors import ProtocolError, SchemaError
+from laminar.errors import ProtocolError
 from laminar.model import Incarnation, NodeId
 from laminar.shuffle.compression.bodies import CompressedBody
 from laminar.shuffle.statistics import ChannelStatistics
 from laminar.shuffle.window import ReceiveWindow
 from laminar.wire import control
-from laminar.wire.frames import Body, Flag, Frame, Kind
-from laminar.wire.messages import (
-    Barrier,
-    ChannelMessage,
-    Data,
-    End,
-    EndSummary,
-    Idle,
-    SchemaChanged,
-    Watermark,
-)
+from laminar.wire.frames import TAG_BYTES, Body, Flag, Frame, Kind
+from laminar.wire.messages import Barrier, ChannelMessage, Data, End, EndSummary, Idle, Watermark
 
 
 class Session(Protocol):
@@ -109,26 +99,17 @@ class InboundChannel:
         """The values of :attr:`bytes` up to which the peer wants to send, and may."""
         self.grant_due = False
         self._skipped = consumed
-        self._schemas = SchemaWatch(name, config.schema_change)
-        self._schema_changed = False
-        self._announced: Data | None = None
         self._decoder = BatchDecoder(
             session.config.max_frame_bytes, validate_full=session.config.validates_values
         )
 
-    def take(self, frame: Frame, *, announce: bool = False) -> ChannelMessage | SchemaChanged:
+    def take(self, frame: Frame) -> ChannelMessage:
         """The message in the oldest frame of this channel, which is thereby consumed.
 
-        With ``announce``, a frame may yield ``SchemaChanged`` first, and is then taken again.
         Raises :class:`~laminar.errors.ProtocolError` when it cannot be decoded; the channel
         is then closed, and no other.
         """
         try:
-            if frame.flags & Flag.STREAM_START and announce and frame.kind == Kind.DATA:
-                self._announced = data = self._decode(frame)
-                if self._schema_changed:
-                    self._schema_changed = False
-                    return SchemaChanged(data.batch.schema, self.name)
             return self.read(frame)
         except Exception as error:
             self.close(f"it could not decode a frame: {error}", failed=True)
@@ -207,22 +188,12 @@ class InboundChannel:
         raise ProtocolError("kind", f"unexpected frame kind {kind} on {self.name!r}")
 
     def _decode(self, frame: Frame) -> Data:
-        """Decode a DATA frame that has flags, unless :meth:`take` already has."""
-        data, self._announced = self._announced, None
-        if data is not None:
-            return data
-        start = control.VNODE.size if frame.flags & Flag.VNODE else 0
+        """Decode a DATA frame that has flags."""
+        start = TAG_BYTES if frame.flags & Flag.TAGGED else 0
         starts_stream = frame.flags & Flag.STREAM_START != 0
         compressed = compressed_body(frame)
         body = frame.body if compressed is None else compressed.original()
-        data = Data(self._decoder.decode(body[start:], starts_stream), self.name)
-        if start:
-            data.vnode = control.decode_vnode(bytes(body[:start]))
-        try:
-            self._schema_changed = self._schemas.changed(data.batch.schema)
-        except SchemaError as error:
-            raise ProtocolError("schema", str(error)) from error
-        return data
+        return Data(self._decoder.decode(body[start:], starts_stream), self.name)
 
     def statistics(self) -> ChannelStatistics:
         return ChannelStatistics(

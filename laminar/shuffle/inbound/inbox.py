@@ -33,7 +33,7 @@ from laminar.shuffle.offload import THREAD_BYTES_MIN, offload
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.time_slice import TimeSlice
 from laminar.wire.frames import Flag, Frame
-from laminar.wire.messages import ChannelMessage, Close, SchemaChanged
+from laminar.wire.messages import ChannelMessage, Close
 
 logger = logging.getLogger(__name__)
 
@@ -247,7 +247,7 @@ class Inbox:
                     await self.prefetch()
                     continue
                 # Nothing is awaited between dequeuing a message and returning it.
-                envelope = self.open(self._queue.popleft(), announce=True)
+                envelope = self.open(self._queue.popleft())
                 if envelope is not None:
                     return envelope
             await self.wait()
@@ -261,7 +261,7 @@ class Inbox:
         while self._queue:
             try:
                 item = self._queue.popleft()
-                envelope = self.open(item, announce=True)
+                envelope = self.open(item)
             except RemoteError as error:
                 if not envelopes:
                     raise
@@ -338,7 +338,7 @@ class Inbox:
             self._arrival.set()
             self._arrival = None
 
-    def open(self, item: Item, *, announce: bool = False) -> Envelope | None:
+    def open(self, item: Item) -> Envelope | None:
         """The message in ``item``, or ``None`` when it is one that must not be delivered.
 
         Raises what :meth:`recv` raises.
@@ -351,14 +351,12 @@ class Inbox:
         if channel.mailbox is None:
             return None  # frames after a lost one would hide the gap
         try:
-            message = channel.take(frame, announce=announce)
+            message = channel.take(frame)
         except ProtocolError as error:
             raise self._broken(channel, error) from error
         except Exception as error:
             logger.exception("cannot process a frame from peer %s", channel.session.peer)
             raise self._broken(channel, ProtocolError("internal", repr(error))) from error
-        if type(message) is SchemaChanged:
-            self._queue.appendleft(item)
         if channel is not self._last_read:
             self._last_read, self.has_read = channel, True
             self._read_channels[channel] = None

@@ -209,7 +209,7 @@ class InboundSession:
                 charge = len(body)
                 if charge == 0:
                     raise ProtocolError("arrow", "a DATA frame without body")
-                if flags & ~(Flag.STREAM_START | Flag.VNODE):
+                if flags & ~(Flag.STREAM_START | Flag.TAGGED):
                     frame = self._compressed(frame)  # noqa: PLW2901
                     charge = len(frame.body)
             elif len(body) > CONTROL_MESSAGE_BYTES_MAX:
@@ -232,7 +232,7 @@ class InboundSession:
 
     def _compressed(self, frame: Frame) -> Frame:
         """``frame`` with a body that has the length of its original, and is restored on demand."""
-        known = Flag.STREAM_START | Flag.VNODE | Flag.COMPRESSED
+        known = Flag.STREAM_START | Flag.TAGGED | Flag.COMPRESSED
         if frame.flags & ~known or self._version < VERSION_COMPRESSED:
             raise ProtocolError("flags", f"unknown flags {frame.flags:#x}")
         body = CompressedBody(frame.body, self.config.max_frame_bytes)

@@ -24,7 +24,7 @@ from laminar.arrow.codec import (
 )
 from laminar.arrow.compaction import SLACK_BYTES
 from laminar.arrow.ipc_limits import check_carried
-from laminar.arrow.known_schema import KnownSchema, SchemaWatch
+from laminar.arrow.known_schema import KnownSchema
 from laminar.arrow.unifying import concat
 from laminar.config import ShuffleConfig
 from laminar.errors import ChannelEndedError, LaminarError
@@ -107,7 +107,6 @@ class OutboundChannel:
         self._config, self._piece_bytes = config, config.piece_bytes
         self._encoder = BatchEncoder(config.max_frame_bytes, config.ipc_compression)
         self._adaptive = config.compression == "auto"
-        self._schemas = SchemaWatch(name, config.schema_change)
         self._sealed_batches = self._data_bytes = 0
         self._flush_mark = 1
         self._exposed = 1
@@ -210,7 +209,7 @@ class OutboundChannel:
         """Like :meth:`has_capacity`, for a shared piece, which the budget does not count."""
         return self.window.has_capacity(size, self._pending_bytes)
 
-    def offer_batch(self, batch: pa.RecordBatch, vnode: int | None) -> bool:
+    def offer_batch(self, batch: pa.RecordBatch) -> bool:
         """Queue all of ``batch`` if there is room for it now."""
         if type(batch) is not _RecordBatch:
             return False  # from another library: the driver converts it to record batches
@@ -220,15 +219,15 @@ class OutboundChannel:
             alone = not used and size <= min(self._piece_bytes, self._frame_bytes_max(batch))
             if not alone and used + size > self.limit_bytes:
                 return False
-        self._push_pieces(batch, size, vnode)
+        self._push_pieces(batch, size)
         return True
 
-    def _push_pieces(self, batch: pa.RecordBatch, size: int, vnode: int | None = None) -> None:
+    def _push_pieces(self, batch: pa.RecordBatch, size: int) -> None:
         if size <= self._piece_bytes:
-            self.push_batch(batch, size, vnode)
+            self.push_batch(batch, size)
         else:
             for piece in self.pieces(batch):
-                self.push_batch(*piece, vnode)
+                self.push_batch(*piece)
 
     def push(self, message: Data | SharedData | Watermark) -> None:
         """Queue ``message`` without looking for room."""
@@ -277,17 +276,15 @@ class OutboundChannel:
         known = self._known.matches(schema)
         if not known:
             check_carried(schema)
-            self._schemas.changed(schema)
         return known
 
-    def push_batch(self, batch: pa.RecordBatch, size: int, vnode: int | None = None) -> None:
+    def push_batch(self, batch: pa.RecordBatch, size: int) -> None:
         """Queue a batch that fits a frame and for which there is room.
 
         ``size`` is its :func:`~laminar.arrow.codec.size_of`.
         """
         if self.ended:
             self._check_open()
-        prefix = b"" if vnode is None else control.encode_vnode(vnode)
         schema = batch.schema
         known = self._known.matches(schema) or self.check_schema(schema)
         if self._pending:
@@ -300,8 +297,8 @@ class OutboundChannel:
             self._row_bits = fixed_row_bits(schema)
             self._coalesced_bytes_max = self._coalescing_limit(batch)
             self._join_bytes_max = min(self._config.coalesce_bytes, self._coalesced_bytes_max)
-        if size > self._join_bytes_max or prefix:
-            self._push_batch(batch, 1, prefix)
+        if size > self._join_bytes_max:
+            self._push_batch(batch, 1)
             return
         held = batch.get_total_buffer_size()
         if held > size + SLACK_BYTES and not self.account.pin_pending(batch):
@@ -400,30 +397,23 @@ class OutboundChannel:
                 f"channel {self.name!r} was ended; nothing can be sent after End"
             )
 
-    def _push_batch(self, batch: pa.RecordBatch, batches: int, prefix: bytes = b"") -> None:
+    def _push_batch(self, batch: pa.RecordBatch, batches: int) -> None:
         body, compressible = self._encoder.encode(batch, same_schema=True), None
         if has_slices(body.buffers):
             size = size_of(batch) if self._has_dictionaries else body.size
             body.buffers[:] = self.account.retain(self.window.next_sequence, body.buffers, size)
         self.account.add(body.size)
         self._rows += batch.num_rows
-        if self._adaptive and not prefix:
+        if self._adaptive:
             compressible = CompressibleBody(body.buffers, self._schema)
-        self._push_body(body, batches, compressible, self._encoder.saved_bytes, prefix)
+        self._push_body(body, batches, compressible, self._encoder.saved_bytes)
         self._in_step_with = None
 
     def _push_body(
-        self,
-        body: EncodedBatch,
-        batches: int,
-        compressible: CompressibleBody | None,
-        saved: int,
-        prefix: bytes = b"",
+        self, body: EncodedBatch, batches: int, compressible: CompressibleBody | None, saved: int
     ) -> None:
         starts, buffers, size = body
         flags = Flag.STREAM_START if starts else 0
-        if prefix:
-            flags, buffers, size = flags | Flag.VNODE, [prefix, *buffers], size + len(prefix)
         header = HEADER.pack(size, Kind.DATA, flags, self.number, self.window.next_sequence)
         self.window.push(size, HEADER_BYTES + size, (header, *buffers), compressible, saved)
         self._sealed_batches += batches

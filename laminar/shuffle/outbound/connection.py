@@ -190,7 +190,7 @@ class Link:
             for piece in channel.pieces(batch):
                 await self.wait_capacity(channel, piece.size)
                 for part in channel.within_budget(piece):
-                    offer = partial(self.session.offer_piece, channel, part, message.vnode)
+                    offer = partial(self.session.offer_piece, channel, part)
                     await self._queue(channel, offer)
 
     async def wait_capacity(self, channel: OutboundChannel, size: int) -> None:

@@ -174,8 +174,7 @@ class OutboundSession:
         if channel.waiting and not in_turn:
             return False
         if isinstance(message, Data):
-            joined = message.vnode is None and channel.join(message.batch)
-            queued = joined or channel.offer_batch(message.batch, message.vnode)
+            queued = channel.join(message.batch) or channel.offer_batch(message.batch)
         elif isinstance(message, SharedData):
             queued = channel.offer_shared(message.pieces)
         else:
@@ -186,11 +185,11 @@ class OutboundSession:
             self.scheduler.add(channel)
         return queued
 
-    def offer_piece(self, channel: OutboundChannel, piece: Piece, vnode: int | None = None) -> bool:
+    def offer_piece(self, channel: OutboundChannel, piece: Piece) -> bool:
         """Queue one of the :meth:`OutboundChannel.pieces` of a batch, if there is room."""
         if not channel.has_capacity(piece.size):
             return False
-        channel.push_batch(*piece, vnode)
+        channel.push_batch(*piece)
         self.scheduler.add(channel)
         return True
 

@@ -101,9 +101,9 @@ def test_progress_and_the_dashboard_show_each_stage():
     assert first == "  stage 1: 1,200 rows, 2.0 KiB, 1.0 KiB spilled, 1.5 s (t → hash by k)"
     assert second == line(snapshot)
     assert "stage 2: 3 of 40 tasks, 7 rows" in second
-    shown = Recorder().add(run_activity(SPEC, snapshot, CALL)).stages[0]
-    assert (shown.name, shown.state) == ("stage 1: t → hash by k", "finished in 1.5 s")
-    assert [figure.value for figure in shown.figures] == [1200, 2048, 1024]
+    shown = Recorder().add(run_activity(SPEC, snapshot, CALL)).graph[0]
+    assert (shown.description, shown.is_finished, shown.seconds) == ("t → hash by k", True, 1.5)
+    assert (shown.rows, shown.size_bytes, shown.spilled_bytes) == (1200, 2048, 1024)
 
 
 @pytest.mark.slow

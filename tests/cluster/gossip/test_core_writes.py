@@ -4,13 +4,13 @@ import pytest
 
 from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.message_builder import FIRST_ITEMS
-from laminar.cluster.gossip.messages import Digest, Item, Kind
+from laminar.cluster.gossip.messages import Digest, Kind
 from laminar.cluster.kv import KEY_LENGTH_MAX
 from laminar.config import DatagramConfig, GossipConfig
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.security.datagram_seal import DatagramSealer
-from tests.cluster.gossip.harness import NOW, WALL_NS, Node, Peer, delta_of, join
+from tests.cluster.gossip.harness import NOW, WALL_NS, Node, Peer, join
 
 
 @pytest.mark.parametrize("key", ["k", "ä" * 128, "k" * KEY_LENGTH_MAX])
@@ -117,22 +117,3 @@ def test_addresses_travel_before_bulk():
     assert keys.index(("q", "gossip:addr")) == FIRST_ITEMS
     assert [key for node, key in keys if "bulk" in key] == [f"bulk:{n}" for n in range(20)]
     assert all(len(answer.datagram) <= 1200 for answer in answers)
-
-
-@pytest.mark.filterwarnings("ignore:.*priority_prefixes is deprecated")
-@pytest.mark.parametrize(
-    ("prefixes", "order"), [((), "abxyz"), (("y",), "xyabz"), (("z",), "xyzab")]
-)
-def test_priority_keys_overtake_the_keys_of_other_nodes(prefixes, order):
-    node = Node(GossipConfig(priority_prefixes=prefixes))
-    peer, other = Peer(), Peer("q", "10.0.0.3:1")
-    join(node, peer)
-    join(node, other)
-    for key in "ab":
-        node.core.write(key, "1", NOW)
-    items = [Item(key, version, "1") for version, key in enumerate("xyz", 2)]
-    node.receive(other, other.datagram(Kind.DELTA, deltas=[delta_of("q", 1, 4, *items)]))
-    request = [Digest(NodeId(name), WALL_NS, 0, 1, 0) for name in "nq"]
-    (answer,) = node.receive(peer, peer.datagram(Kind.SYN, *request))
-    deltas = [delta for delta in peer.decode(answer.datagram)[1].deltas if delta.start]
-    assert "".join(item.key for delta in deltas for item in delta.items) == order

@@ -1,1 +1,0 @@
-"""The deprecated online key rotation, through gossip entries."""

@@ -1,1 +1,0 @@
-"""Values of deprecated features. They stay here because a pickle names the module of its class."""
