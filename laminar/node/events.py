@@ -14,6 +14,7 @@ from typing import Final
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.model import NodeId
 from laminar.shuffle.peer_events import PeerEvent, PeerState
+from laminar.wire.frames import TOO_OLD_ADVICE
 
 REPEAT_S: Final = 60.0
 """Minimum interval between reports of the same reason."""
@@ -28,7 +29,6 @@ DATAGRAMS: Final[Mapping[str, str]] = {
     "unsealed": "without a key, but this node requires one: their sender needs --keys",
     "key": "encrypted with an unknown key: all nodes need the same --keys",
     "version": "with an incompatible gossip version: run the same Laminar version on all nodes",
-    "too_old": "from release 5d7eed5, which is too old to join: upgrade that node",
     "forged": "that failed authentication (corrupt or forged)",
     "malformed": "that are not Laminar gossip",
     "short": "that are not Laminar gossip",
@@ -44,6 +44,7 @@ CONNECTIONS: Final[Mapping[str, str]] = {
     "tls": "with TLS on one side only, or with incompatible TLS settings",
     "magic": "from a client that is not Laminar",
     "version": "with an incompatible protocol version: run the same Laminar version on all nodes",
+    "release": f"from a node of Laminar 0.3.0 or older: {TOO_OLD_ADVICE}",
     "identity": "using this node's own id",
     "peers": "because peers_max was reached",
     "connections": "because connections_max was reached",

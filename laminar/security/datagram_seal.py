@@ -45,8 +45,6 @@ UNSEALED: Final = bytes(KEY_ID_BYTES)
 """The key id of an unencrypted datagram."""
 
 _HEADER: Final = struct.Struct(f"<B4s{KEY_ID_BYTES}s{SALT_BYTES}sQ")
-_OLD_KEY_ID_BYTES: Final = 4
-"""Release 5d7eed5 used the same version number with shorter key ids."""
 
 
 class Opened(NamedTuple):
@@ -90,7 +88,6 @@ REASONS: Final[Mapping[str, str]] = MappingProxyType(
         "short": "truncated",
         "version": "from another protocol version",
         "cluster": "from another cluster",
-        "too_old": "from release 5d7eed5, which is too old: upgrade that node",
         "unsealed": "unencrypted, but a key is required",
         "key": "encrypted with an unknown key",
         "forged": "corrupt or forged",
@@ -216,7 +213,7 @@ class DatagramSealer:
             raise _refusal("unsealed", source)
         key = None if self._keyring is None else self._keyring.key(identity)
         if key is None:
-            raise self._unknown_key(identity, header + body, source)
+            raise _refusal("key", source)
         cipher, nonce = _cipher(key, salt, number)
         try:
             return cipher.decrypt(nonce, body, header + self._cluster)
@@ -225,23 +222,11 @@ class DatagramSealer:
 
     def _verify(self, identity: bytes, header: bytes, body: bytes, source: str) -> bytes:
         if identity != UNSEALED:
-            raise self._unknown_key(identity, header + body, source)
+            raise _refusal("key", source)
         inside, checksum = body[:-TAG_BYTES], body[-TAG_BYTES:]
         if checksum != self._checksum(header, inside):
             raise _refusal("forged", source)
         return inside
-
-    def _unknown_key(self, identity: bytes, datagram: bytes, source: str) -> ProtocolError:
-        """Distinguish a wrong key from the datagram layout of release 5d7eed5."""
-        short = identity[:_OLD_KEY_ID_BYTES]
-        if any(short):
-            keys = () if self._keyring is None else self._keyring.keys
-            ids = (hmac.digest(key, b"laminar gossip key id", "sha256") for key in keys)
-            old = any(key_id.startswith(short) for key_id in ids)
-        else:
-            size = _HEADER.size - KEY_ID_BYTES + _OLD_KEY_ID_BYTES
-            old = datagram.endswith(self._checksum(datagram[:size], datagram[size:-TAG_BYTES]))
-        return _refusal("too_old" if old else "key", source)
 
     def _checksum(self, header: bytes, inside: bytes) -> bytes:
         return hashlib.sha256(header + self._cluster + inside).digest()[:TAG_BYTES]

@@ -381,17 +381,7 @@ class ShuffleReceiver:
             raise ProtocolError("closed", f"{self.local_id} is not accepting connections")
         hello = accepted.hello
         session, ended = self._peers.greet(hello)
-        welcome = accepted.prefaced(
-            session.attach(hello, self.local_id, self._incarnation, accepted.version)
-        )
-        if accepted.version == 1 and session.connections == 3 and not session.has_sent:
-            # Its HELLO matches that of 964ac68, and this heuristic is too weak to reject it.
-            self._drops["release"] += 1
-            _log.warning(
-                "peer %s disconnects after every handshake; it probably %s",
-                hello.node,
-                control.TOO_OLD,
-            )
+        welcome = accepted.prefaced(session.attach(hello, self.local_id, self._incarnation))
         superseded = self._connections.pop(hello.node, None)
         if superseded is not None:
             superseded.supersede()

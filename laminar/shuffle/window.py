@@ -52,7 +52,7 @@ class SentFrame(NamedTuple):
     size: int
     """Bytes on the wire, header included."""
     buffers: Sequence[SendBuffer]
-    """The header and the body, never compressed: the next connection may be to an older release."""
+    """The header and the body, never compressed: the next connection may not need compression."""
     body: CompressibleBody | None = None
     """The frame's DATA body, if a connection may compress it."""
     saved: int = 0

@@ -61,7 +61,6 @@ class Accepted:
     prefaced: Callable[[bytes], bytes]
     """Prepends the preface to a frame, unless the preface has already been sent."""
     _admission: Admission | None
-    version: int
 
     def close(self) -> None:
         """Close the connection and release its admission slot. Idempotent."""
@@ -212,12 +211,12 @@ class Acceptor:
             handler = self.handlers.get(hello.purpose)
             if handler is None:
                 raise ProtocolError("purpose", f"{self._local} has no {hello.purpose.name.lower()}")
-            handler(
-                Accepted(hello, stream, decoder, greeting.prefaced, admission, greeting.version)
-            )
+            handler(Accepted(hello, stream, decoder, greeting.prefaced, admission))
             return True
         except ProtocolError as error:
             self.drops[error.reason] += 1
+            if error.reason == "release" and self.drops[error.reason] == 1:
+                _log.warning("refused a connection from %s: %s", remote_host(stream), error.detail)
             await send_close_frame(stream, greeting.prefaced(close_frame(str(error))))
         except StreamUntrustedError as error:
             self.drops[error.reason] += 1

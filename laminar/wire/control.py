@@ -27,8 +27,6 @@ REFUSED = "the channel was refused: "
 """Begins the reason of a STOP for a channel that never had a consumer. Part of the protocol."""
 U64_MAX = 2**64 - 1
 
-TOO_OLD: Final = "runs Laminar release 5d7eed5, which is too old: upgrade it"
-
 TIMESTAMP = struct.Struct("<q")
 """Body of a WATERMARK frame."""
 
@@ -56,12 +54,6 @@ class _Fingerprint(msgspec.Struct):
     """The body of a FINGERPRINT frame."""
 
     values: Annotated[dict[_Short, _Short], Meta(max_length=FINGERPRINT_NAMES_MAX)]
-
-
-class _Welcome(msgspec.Struct):
-    """The field by which the WELCOME of release 5d7eed5 is recognised: there it is a boolean."""
-
-    resumed: bool | str = ""
 
 
 class _Barrier(msgspec.Struct):
@@ -104,28 +96,11 @@ decode_hello: Final = decoder(Hello)
 decode_challenge: Final = decoder(Challenge)
 decode_end: Final = decoder(EndSummary)
 decode_proof: Final = decoder(Proof)
-_decode_welcome: Final = decoder(Welcome)
-_decode_welcome_layout: Final = decoder(_Welcome)
+decode_welcome: Final = decoder(Welcome)
 _decode_fingerprint: Final = decoder(_Fingerprint)
 _decode_channel: Final = decoder(_Channel)
 _decode_barrier: Final = decoder(_Barrier)
 _decode_close: Final = decoder(_Close)
-
-
-def encode_welcome(welcome: Welcome, version: int) -> bytes:
-    """The body of a WELCOME frame for a peer that speaks ``version``."""
-    if version > 1:
-        return encode(welcome)
-    # Both earlier releases send the same HELLO. 964ac68 ignores this field; 5d7eed5 needs a
-    # boolean there, and quotes what it finds in its error.
-    return encode(msgspec.to_builtins(welcome) | {"resumed": f"this node {TOO_OLD}"})
-
-
-def decode_welcome(body: bytes) -> Welcome:
-    """The inverse of :func:`encode_welcome`."""
-    if isinstance(_decode_welcome_layout(body).resumed, bool):
-        raise ProtocolError("release", f"the peer {TOO_OLD}")
-    return _decode_welcome(body)
 
 
 def encode_fingerprint(values: Mapping[str, str]) -> bytes:

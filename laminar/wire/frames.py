@@ -24,14 +24,11 @@ PREFACE = struct.Struct("<4sHH")
 MAGIC = b"LMNR"
 _TLS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert record and of a TLS handshake record."""
-VERSION_MIN = 1
+VERSION_MIN = 4
 VERSION_MAX = 4
-"""Version 2 adds the FINGERPRINT frame and the VNODE flag; version 3 RATE, COMPRESSED, and RESET
-from a receiver; version 4 REQUEST, GRANT and the internal channels."""
-VERSION_COMPRESSED = 3
-VERSION_REVERSE_RESET = 3
-VERSION_GRANTS = 4
-VERSION_INTERNAL = 4
+TOO_OLD_ADVICE: Final = (
+    "upgrade its cluster to Laminar 0.7.0 first, or stop all nodes and upgrade them together"
+)
 
 HEADER = struct.Struct("<IBBHQ")
 HEADER_BYTES = HEADER.size
@@ -100,9 +97,9 @@ class Flag:
     COMPRESSED: Final = 4
     """The body is compressed; see ``docs/design/compression.md``."""
     IDLE: Final = 8
-    """On a WATERMARK: the sender is idle. Releases before 0.7.0 ignore the flag."""
+    """On a WATERMARK: the sender is idle."""
     NO_ROWS: Final = 16
-    """On a CREDIT: the consumer needs no more rows. Releases before 0.7.0 ignore the flag."""
+    """On a CREDIT: the consumer needs no more rows."""
 
 
 Body: TypeAlias = bytes | pa.Buffer
@@ -133,14 +130,18 @@ def negotiate(preface: bytes) -> int:
     """The newest protocol version that both sides speak.
 
     Raises :class:`~laminar.errors.ProtocolError` if ``preface`` belongs to another protocol, or the
-    version ranges do not overlap.
+    version ranges do not overlap. The reason is ``release`` if the peer is too old.
     """
     magic, low, high = PREFACE.unpack(preface)
     if magic != MAGIC:
         hint = " (TLS: set ShuffleConfig.tls on both sides)" if preface[:2] in _TLS else ""
         raise ProtocolError("magic", f"not a Laminar peer: it began with {preface[:4]!r}{hint}")
+    if low <= high < VERSION_MIN:
+        raise ProtocolError(
+            "release", f"a node of Laminar 0.3.0 or older is too old to connect: {TOO_OLD_ADVICE}"
+        )
     version = min(high, VERSION_MAX)
-    if low > high or version < max(low, VERSION_MIN):
+    if low > high or version < low:
         raise ProtocolError(
             "version",
             f"the peer supports protocol versions {low} to {high}, this side {VERSION_MIN} to "

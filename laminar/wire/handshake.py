@@ -68,8 +68,6 @@ class ServerHandshake:
     ) -> None:
         self.certified: Collection[str] | None = None
         """The URIs in the peer's certificate; None when it has shown none."""
-        self.version = 0
-        """The negotiated protocol version."""
         self._local = local
         self._config = config
         self._keys = keys
@@ -84,7 +82,12 @@ class ServerHandshake:
 
         Raises :class:`~laminar.errors.ProtocolError` if it is invalid or incompatible.
         """
-        self.version = negotiate(preface)
+        try:
+            negotiate(preface)
+        except ProtocolError as error:
+            if error.reason == "release":
+                self._preface = preface  # or the old peer would not read why it is refused
+            raise
         if self._keys:
             self._challenger = Challenger(self._keys, self._nonce, self._local, preface)
 

@@ -10,7 +10,7 @@ from laminar.net.stream import ByteStream, receive_exactly
 from laminar.wire import control
 from laminar.wire.frames import PREFACE, Frame, FrameDecoder, Kind, encode_preface, negotiate
 from laminar.wire.handshake import ClientHandshake, ServerHandshake
-from laminar.wire.messages import NONCE_BYTES, Hello, Purpose
+from laminar.wire.messages import NONCE_BYTES, Hello
 
 
 async def introduce(
@@ -34,18 +34,7 @@ async def introduce(
         frames = await receive_frames(stream, decoder)
     if frames[0].kind != Kind.CLOSE:
         introduction.check_proven()
-    _check_release(frames[0], hello)
     return frames, decoder
-
-
-def _check_release(answer: Frame, hello: Hello) -> None:
-    """Release 5d7eed5 takes every connection for a data session, and answers accordingly."""
-    if answer.kind == Kind.WELCOME:
-        control.decode_welcome(answer.body_bytes())
-    elif answer.kind == Kind.CLOSE and hello.purpose is not Purpose.DATA:
-        reason = control.decode_close(answer.body_bytes()).reason.partition(":")[0]
-        if reason == "round" or (reason == "incarnation" and hello.purpose is Purpose.PROBE):
-            raise ProtocolError("release", f"the peer {control.TOO_OLD}")
 
 
 async def receive_frames(stream: ByteStream, decoder: FrameDecoder) -> list[Frame]:

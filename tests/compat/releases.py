@@ -29,6 +29,7 @@ MERGING_RELEASES = RELEASES[5:]
 SEEDING_RELEASES = RELEASES[6:]
 """The releases that have random shuffles, ``map_batches``, pending records and sink receipts."""
 PROJECT = Path(__file__).parents[2]
+PREVIOUS_RELEASE = "778960c8"
 
 
 @dataclass(frozen=True)

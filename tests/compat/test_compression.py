@@ -1,4 +1,4 @@
-"""Compression against real processes of each release."""
+"""Compression against real processes of the previous release."""
 
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -8,7 +8,7 @@ import pytest
 from laminar import Data, ShuffleReceiver, ShuffleSender
 from laminar.arrow.compression.codec import Level
 from laminar.arrow.compression.rule import CompressionRule
-from tests.compat.releases import PEER_RELEASES
+from tests.compat.releases import PREVIOUS_RELEASE
 from tests.compat.test_data_plane import KEY, with_release_peer
 from tests.wiring import QUICK, eventually, limited, numbered
 
@@ -19,7 +19,6 @@ async def play(sender, receiver):
             await sender.send_to("new", message)
 """
 BATCH = numbered(0, 900)
-WITHOUT_ADAPTIVE_ENCODING = ("964ac68", "d677ae3")
 
 
 @pytest.fixture(autouse=True)
@@ -27,12 +26,10 @@ def _slow_link(monkeypatch):
     monkeypatch.setattr(CompressionRule, "choose", lambda rule, size, now: Level.ZSTD)
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 @pytest.mark.slow
-async def test_a_release_is_a_peer_with_every_setting(commit):
-    async with with_release_peer(commit, ECHO) as (node, address, _):
+async def test_the_previous_release_is_a_peer_with_every_setting():
+    async with with_release_peer(PREVIOUS_RELEASE, ECHO) as (node, address, _):
         for compression in ("auto", "lz4", "zstd"):
             config = replace(QUICK, compression=compression, keys=(KEY,))
             async with ShuffleSender(compression, config=config) as sender:
@@ -41,19 +38,16 @@ async def test_a_release_is_a_peer_with_every_setting(commit):
                 assert await node.receiver.recv() == ("old", Data(BATCH))
                 link = sender.statistics().peers["old"]
                 assert link.bytes_unencoded == pytest.approx(BATCH.nbytes, rel=0.1)
-                is_plain = compression == "auto" and commit in WITHOUT_ADAPTIVE_ENCODING
-                assert (link.bytes_sent >= BATCH.nbytes) == is_plain
+                assert link.bytes_sent < BATCH.nbytes
         assert node.receiver.drops == {}
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 @pytest.mark.slow
-async def test_a_release_replaces_a_peer_that_received_compressed_frames(commit):
+async def test_the_previous_release_replaces_a_peer_that_received_compressed_frames():
     config = replace(QUICK, compression="auto", keys=(KEY,))
     async with (
-        with_release_peer(commit, ECHO) as (node, address, _),
+        with_release_peer(PREVIOUS_RELEASE, ECHO) as (node, address, _),
         ShuffleSender("source", config=config) as sender,
         AsyncExitStack() as stack,
     ):

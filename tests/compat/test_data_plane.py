@@ -1,8 +1,9 @@
-"""The data plane against real processes of each release, and its deprecated API."""
+"""The data plane against real processes of the previous release, and of older ones."""
 
 import subprocess
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import astuple, replace
+from functools import partial
 
 import anyio
 import pytest
@@ -12,10 +13,12 @@ from laminar import Data, End
 from laminar.net.tcp import TcpNetwork
 from laminar.testing.certificates import Authority
 from laminar.wire.probe import Prober
-from tests.compat.releases import PEER_RELEASES, release
+from tests.compat.releases import PREVIOUS_RELEASE, release
 from tests.shuffle.endpoints import SMALL, cluster
-from tests.wiring import eventually, limited, numbered, rows_of
+from tests.wiring import limited, numbered, rows_of
 
+OLDEST_WITH_WIRE_VERSION_4 = "ce2ebc5"
+"""A handshake cannot tell it from the previous release, so it is not refused."""
 KEY = b"k" * 32
 PEER = """
 import dataclasses, sys, anyio, pyarrow as pa
@@ -62,10 +65,33 @@ async def play(sender, receiver):
 """
 DIALS = """
 async def play(sender, receiver):
+    try:
+        await sender.send_to("new", End())
+        await sender.flush()
+    except HandshakeRefusedError as error:
+        print(error)
+"""
+ROTATES = """
+import sys, anyio, laminar
+
+async def main():
+    ring, options = laminar.Keyring([b"k" * 32]), {"seeds": sys.argv[1:]}
+    async with laminar.GossipAgent("old", "127.0.0.1:0", keyring=ring, **options) as agent:
+        while "new" not in agent.members() or agent.members()["old"].state.value != "alive":
+            await anyio.sleep(0.01)
+        try:
+            await agent.rotate_key(timeout_s=0.5)
+        except laminar.KeyRotationError as error:
+            print(error)
+    print(ring.keys[0].hex())
+
+anyio.run(main)
+"""
+TAGS = """
+async def play(sender, receiver):
+    for vnode in (7, None, 2**31 - 1):
+        await sender.send_to("new", Data(pa.record_batch({"row": range(100)}), vnode=vnode))
     await sender.send_to("new", End())
-    while not (trouble := sender.statistics().peers["new"].trouble):
-        await anyio.sleep(0.01)
-    print(trouble)
 """
 
 
@@ -95,12 +121,10 @@ async def with_release_peer(commit, program, authority=None):
                 peer.kill()
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("commit", PEER_RELEASES)
 @limited
 @pytest.mark.slow
-async def test_a_release_continues_beside_an_idle_input_that_has_stopped_receiving(commit):
-    async with with_release_peer(commit, STOPPED) as (node, _, line):
+async def test_the_previous_release_continues_beside_an_idle_input_that_has_stopped_receiving():
+    async with with_release_peer(PREVIOUS_RELEASE, STOPPED) as (node, _, line):
         async with node.exchange(["new", "old"]) as exchange:
             exchange.stop_receiving()
             await exchange.watermark(5)
@@ -112,7 +136,7 @@ async def test_a_release_continues_beside_an_idle_input_that_has_stopped_receivi
 
 @pytest.mark.parametrize(
     ("commit", "has_tls"),
-    [*((commit, False) for commit in PEER_RELEASES), ("964ac68", True), ("5e09574", True)],
+    [(PREVIOUS_RELEASE, False), (PREVIOUS_RELEASE, True), (OLDEST_WITH_WIRE_VERSION_4, True)],
 )
 @limited
 @pytest.mark.slow
@@ -138,14 +162,38 @@ async def test_a_release_exchanges_rows_in_both_directions(commit, has_tls, tmp_
 
 @pytest.mark.slow
 @limited
-async def test_5d7eed5_is_reported_as_too_old_in_both_directions(caplog):
-    too_old = "runs Laminar release 5d7eed5, which is too old"
-    async with with_release_peer("5d7eed5", DIALS) as (node, address, line):
-        assert f"this node {too_old}" in await line()
-        await eventually(lambda: too_old in caplog.text)
+async def test_the_rows_of_batches_with_the_removed_vnode_tag_arrive_unchanged():
+    async with with_release_peer(PREVIOUS_RELEASE, TAGS) as (node, _, _):
+        rows = []
+        while isinstance(message := (await node.receiver.recv())[1], Data):
+            rows += rows_of(message.batch)
+        assert rows == [*range(100)] * 3
+        assert node.receiver.drops == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", ["5d7eed5", "964ac68", "88005f8"])
+@limited
+async def test_an_older_release_is_refused_with_the_remedy_on_both_sides(commit, caplog):
+    remedy = "is too old to connect: upgrade its cluster to Laminar 0.7.0 first, or stop all nodes"
+    async with with_release_peer(commit, DIALS) as (node, address, line):
+        assert remedy in await line()
+        assert remedy in caplog.text
+        assert node.receiver.drops.keys() == {"release"}
         await node.sender.send_to("old", End())
-        with pytest.raises(laminar.HandshakeRefusedError, match=f"peer old {too_old}"):
+        with pytest.raises(laminar.HandshakeRefusedError, match=f"peer old: .*{remedy}"):
             await node.sender.flush()
-        for name in ("new", "doctor", "doctor"):
-            with pytest.raises(laminar.ProtocolError, match=too_old):
-                await Prober(name, "laminar", [KEY], TcpNetwork(), 20).probe(address)
+        with pytest.raises(laminar.ProtocolError, match=remedy):
+            await Prober("doctor", "laminar", [KEY], TcpNetwork(), 20).probe(address)
+
+
+@pytest.mark.slow
+@limited
+async def test_a_key_rotation_of_the_previous_release_fails_and_keeps_the_key():
+    config = laminar.NodeConfig("new", shuffle=laminar.ShuffleConfig(keys=(KEY,)))
+    async with laminar.Node(config) as node:
+        run = partial(release(PREVIOUS_RELEASE).run, "-c", ROTATES, node.local_addr)
+        failure, primary = (await anyio.to_thread.run_sync(run)).splitlines()
+    assert "so it is not in use" in failure
+    assert "new: no key report" in failure
+    assert primary == KEY.hex()

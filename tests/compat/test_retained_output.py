@@ -1,7 +1,8 @@
-"""Retained output and its handles pass between each release and the current code."""
+"""The handles of every release open, and retained output passes to and from the previous one."""
 
 import pickle
 import subprocess
+from contextlib import contextmanager
 
 import numpy as np
 import pyarrow as pa
@@ -10,10 +11,12 @@ import pytest
 from laminar import OutputLostError, RemoteError
 from tests.compat import archives, retaining_peer
 from tests.compat.programs import EVENTS, ROWS
-from tests.compat.releases import MERGING_RELEASES, RETAINING_RELEASES, release
+from tests.compat.releases import PREVIOUS_RELEASE, RELEASES, release
 from tests.shuffle.retained.nodes import member
 
 PARTITIONS = 8
+RETAINING_RELEASES = RELEASES[RELEASES.index("ce2ebc5") :]
+MERGING_RELEASES = RELEASES[RELEASES.index("6048c75") :]
 
 
 @pytest.mark.parametrize("commit", RETAINING_RELEASES)
@@ -47,8 +50,8 @@ def test_pickled_handles_keep_their_owner_and_sources(commit, tmp_path):
     assert pickle.loads(pickle.dumps(handles)) == handles
 
 
-@pytest.fixture(scope="module", params=RETAINING_RELEASES)
-def nodes(request):
+@contextmanager
+def nodes_with(commit):
     """For an old and a new node, a function that calls a function of ``retaining_peer`` there."""
 
     def on_old(*call):
@@ -59,7 +62,7 @@ def nodes(request):
     def on_new(function, *arguments):
         return getattr(retaining_peer, function)(node, *arguments)
 
-    old = release(request.param)
+    old = release(commit)
     with member("new") as node:
         command = [*old.python, retaining_peer.__file__, node.local_addr]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -69,6 +72,12 @@ def nodes(request):
                 yield {"old": on_old, "new": on_new}
             finally:
                 peer.kill()
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with nodes_with(PREVIOUS_RELEASE) as calls:
+        yield calls
 
 
 def batch_of(ids):
@@ -108,9 +117,19 @@ def test_nodes_read_and_copy_the_output_of_another_release(
 
 
 @pytest.mark.slow
-def test_a_remote_drop_names_a_holder_whose_release_ignores_it(nodes):
-    output = nodes["old"]("write", pa.table({"id": [1]}), {})
-    for call in [("drop_outputs", output), ("drop_everywhere",)]:
-        with pytest.raises(RemoteError, match="old runs a release before"):
-            nodes["new"](*call)
-    assert len(nodes["new"]("read", output, None)) == 1
+@pytest.mark.parametrize(("holder", "caller"), [("old", "new"), ("new", "old")])
+def test_a_node_drops_the_output_of_another_release(nodes, holder, caller):
+    output = nodes[holder]("write", pa.table({"id": [1]}), {})
+    nodes[caller]("drop_outputs", output)
+    with pytest.raises(OutputLostError):
+        nodes["new"]("read", output, None)
+
+
+@pytest.mark.slow
+def test_a_remote_drop_names_a_holder_whose_release_ignores_it():
+    with nodes_with("5e09574") as nodes:
+        output = nodes["old"]("write", pa.table({"id": [1]}), {})
+        for call in [("drop_outputs", output), ("drop_everywhere",)]:
+            with pytest.raises(RemoteError, match="old runs a release before"):
+                nodes["new"](*call)
+        assert len(nodes["new"]("read", output, None)) == 1

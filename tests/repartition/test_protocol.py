@@ -1,5 +1,6 @@
 import os
 from pathlib import Path
+from typing import get_args
 
 import pyarrow as pa
 import pytest
@@ -12,6 +13,7 @@ from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.output_options import OutputOptions
 from laminar.io.read.plan import Layout, Plan, Split
 from laminar.io.target import File
+from laminar.repartition import protocol
 from laminar.repartition.protocol import (
     Assignment,
     CheckpointCompleted,
@@ -133,3 +135,8 @@ def test_paths_are_encoded_as_utf8(monkeypatch):
     encoded = encode(Assignment(SPEC, LAYOUT, ascii_path, "12ab", ("",), (1,)))
     monkeypatch.undo()
     assert decode(encoded).place == Path("ключ")
+
+
+def test_every_message_has_one_tag():
+    kinds = get_args(protocol.AnyMessage)
+    assert sorted(protocol._KINDS.values(), key=repr) == sorted(kinds, key=repr)

@@ -34,7 +34,6 @@ SHARES_MIN = {
     "half_open": 0.0375,
     "crash": 0.02,
     "compression": 0.03,
-    "downgrade": 0.005,
     "grant": 0.2,
 }
 """The minimum share of seeds in which each fault must trigger."""

@@ -12,7 +12,6 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import Outcome, SimulationHungError, simulate
 from tests.simulation.ledger import Violation
-from tests.simulation.old_release import OldRelease
 from tests.simulation.plan import FAULTS_END_S
 from tests.simulation.windows import HARMLESS_DROPS
 
@@ -100,15 +99,14 @@ class Cluster:
         self._changed = anyio.Event()
 
     @asynccontextmanager
-    async def process(self, name: str, wire_version: int | None = None):
-        """The next incarnation of a node, which accepts at most ``wire_version``."""
+    async def process(self, name: str):
+        """The next incarnation of a node."""
         number = self.incarnations[name] = self.incarnations[name] + 1
         host, rng = self.network.host(name), random.Random(self.rng.random())
-        listening = OldRelease(host, wire_version) if wire_version else host
         options = {"config": self.configs[name], "incarnation": number, "rng": rng}
         with anyio.CancelScope() as self.scopes[name]:
             async with (
-                ShuffleReceiver(name, f"{name}:{PORT}", network=listening, **options) as receiver,
+                ShuffleReceiver(name, f"{name}:{PORT}", network=host, **options) as receiver,
                 ShuffleSender(name, network=host, **options) as sender,
             ):
                 for peer in self.configs:

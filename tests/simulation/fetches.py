@@ -39,7 +39,7 @@ DETECTION_S = 4.0
 LIMIT_S = 300.0
 """Less than ``busy_timeout_s``, so that a read which needs that timeout counts as hung."""
 PARTITIONS = 5
-KILLS = ("restart", "death", "old release", "bare receiver")
+KILLS = ("restart", "death", "bare receiver")
 OUTAGES = ("cut", "one-way cut", "refusal", "one-way refusal")
 
 
@@ -161,7 +161,7 @@ class World:
             self.network.heal(*path)
 
     async def run_replacement(self, name: str) -> None:
-        async with self.cluster.process(name, 3 if self.plan.failure == "old release" else None):
+        async with self.cluster.process(name):
             await anyio.sleep_forever()
 
     async def run_node(self, name: str) -> None:

@@ -91,10 +91,6 @@ class Plan:
     with_kv: bool
     kv_errors: float
     """The probability that a KV read fails while faults are active."""
-    old_receivers: frozenset[tuple[str, int]] = frozenset()
-    """The incarnations, by node and number, whose release is an old one."""
-    old_version: int = 2
-    """Its wire version: 2 has no compression, and 3 no grants."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -110,15 +106,11 @@ def _with_budget(plan: Plan, rng: random.Random) -> Plan:
     for name, config in plan.configs.items():
         budget = rng.choice((None, 1000, 8000, 8000, 60_000, 12 << 20))
         plan.configs[name] = replace(config, network_memory_bytes=budget)
-    if not plan.configs[plan.victim].keys and not plan.old_receivers:
-        incarnations = [(name, number) for name in plan.nodes for number in (0, 1)]
-        plan.old_receivers = frozenset(each for each in incarnations if rng.random() < 0.2)
-        plan.old_version = 3
     return plan
 
 
 def _with_compression(plan: Plan, rng: random.Random) -> Plan:
-    """``plan`` with large batches on slow links, and receivers of which some are old."""
+    """``plan`` with large batches on slow links."""
     for name, config in plan.configs.items():
         plan.configs[name] = replace(
             config,
@@ -140,22 +132,19 @@ def _with_compression(plan: Plan, rng: random.Random) -> Plan:
         slow_reader=1.0,
         slow_bytes_per_s=60_000.0,
     )
-    if not plan.configs[plan.victim].keys:
-        plan.old_receivers = frozenset((name, 0) for name in plan.nodes if rng.random() < 0.2)
-        if plan.shape == "flows" and rng.random() < 0.6:
-            _replace_by_old_release(plan, rng)
+    if plan.shape == "flows" and rng.random() < 0.3:
+        _restart_during_compression(plan, rng)
     return plan
 
 
-def _replace_by_old_release(plan: Plan, rng: random.Random) -> None:
-    """Restart a receiver with an old release, in the middle of a long flow."""
+def _restart_during_compression(plan: Plan, rng: random.Random) -> None:
+    """Restart a receiver in the middle of a long, compressed flow."""
     flow = plan.flows[0]
     flow.ops += [Op("rows", 600, 10, rng.random() * 0.2) for _ in range(10)]
     for name in (flow.sender, flow.receiver):
         plan.configs[name] = replace(plan.configs[name], compression="auto", window_bytes=40_000)
     plan.failure, plan.victim = "restart_receiver", flow.receiver
     plan.failure_at_s, plan.failure_duration_s = rng.uniform(1.0, 2.0), rng.random()
-    plan.old_receivers |= {(flow.receiver, 1)}
 
 
 def _uncompressed_plan(seed: int) -> Plan:

@@ -107,16 +107,6 @@ BUGS = {
         [(BarrierAligner._deliver, "source.blocked = True", "pass")],
         {"barrier"},
     ),
-    "compression outlives a connection to a release that supports it": (
-        [
-            (
-                ChannelScheduler.clear,
-                "self.version >= VERSION_COMPRESSED",
-                "(self.version >= VERSION_COMPRESSED or self.rule is not None)",
-            )
-        ],
-        {"honest peers"},
-    ),
     "a compressed frame does not start the stream that its original starts": (
         [(ChannelScheduler.finish, "flags | Flag.COMPRESSED", "Flag.COMPRESSED")],
         {"honest peers", "reporting", "loss"},

@@ -9,7 +9,6 @@ from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
-from laminar.wire.frames import VERSION_COMPRESSED
 
 HARMLESS_DROPS = {"handshake", "timeout", "silent", "round", "incarnation"}
 """Drop reasons that network faults alone can cause."""
@@ -72,8 +71,6 @@ class WindowMonitor:
         scheduler = session.scheduler
         if scheduler.bytes_sent < scheduler.bytes_unencoded:
             self._fired["compression"] = 1
-            if scheduler.version < VERSION_COMPRESSED:
-                self._fired["downgrade"] = 1
         receiver = self._receivers.get(session.peer)
         inbound = receiver._peers.sessions.get(name) if receiver is not None else None
         established = inbound is not None and session.state is State.OPEN

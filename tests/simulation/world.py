@@ -17,7 +17,6 @@ from laminar.wire.messages import Barrier, Close, Data, End, Watermark
 from tests.simulation.cluster import inject_fault, run_plan
 from tests.simulation.flaky_kv import BAD_PEER, FlakyKv
 from tests.simulation.ledger import Lane, Ledger, Violation
-from tests.simulation.old_release import OldRelease
 from tests.simulation.partition import ByTarget, mixed
 from tests.simulation.plan import FAULTS_END_S, RECONNECT_S, Flow, Op, Plan, plan_of
 from tests.simulation.windows import WindowMonitor
@@ -401,14 +400,13 @@ class World:
             await self.run_receiver(name)
 
     async def run_receiver(self, name: str) -> None:
-        old = (name, self.receiver_restarts[name]) in self.plan.old_receivers
         host = self.network.host(name)
         receiver = ShuffleReceiver.bind(
             name,
             self.addresses.get(name, f"{name}:0") if not self.kvs else f"{name}:0",
             kv=self.kvs.get(name),
             config=self.plan.configs[name],
-            network=OldRelease(host, self.plan.old_version) if old else host,
+            network=host,
             rng=random.Random(self.rng.random()),
             incarnation=1 + self.receiver_restarts[name],
         )

@@ -369,6 +369,7 @@ class TestPreface:
     @given(st.integers(0, 2**16 - 1), st.integers(0, 2**16 - 1))
     @example(0, VERSION_MIN)
     @example(0, 0)
+    @example(1, VERSION_MIN - 1)
     @example(VERSION_MAX, 2**16 - 1)
     @example(VERSION_MAX + 1, VERSION_MAX + 1)
     @example(VERSION_MAX, VERSION_MIN - 1)
@@ -377,6 +378,10 @@ class TestPreface:
         preface = PREFACE.pack(MAGIC, low, high)
         if common:
             assert negotiate(preface) == max(common)
+        elif low <= high < VERSION_MIN:
+            with pytest.raises(ProtocolError, match=r"too old.*0\.7\.0 first") as caught:
+                negotiate(preface)
+            assert caught.value.reason == "release"
         else:
             with pytest.raises(ProtocolError, match=f"versions {low} to {high}") as caught:
                 negotiate(preface)

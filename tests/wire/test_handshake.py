@@ -143,6 +143,12 @@ def test_foreign_preface_is_refused(preface, expected):
     assert reason(server.on_preface, preface) == expected
 
 
+def test_an_old_peer_gets_its_refusal_behind_a_preface_that_it_accepts():
+    server, old = ServerHandshake("b", ShuffleConfig(), (), SERVER_NONCE), PREFACE.pack(MAGIC, 1, 3)
+    assert reason(server.on_preface, old) == "release"
+    assert server.prefaced(b"refusal") == old + b"refusal"
+
+
 def test_tls_peer_gets_a_configuration_hint():
     with pytest.raises(ProtocolError, match=r"TLS: set ShuffleConfig\.tls on both sides"):
         ServerHandshake("b", ShuffleConfig(), (), SERVER_NONCE).on_preface(

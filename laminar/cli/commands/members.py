@@ -25,7 +25,7 @@ def run(arguments: argparse.Namespace) -> int:
 def since(member: Mapping[str, Any]) -> str | None:
     """When a member died or left, or else started according to its incarnation; None if unknown."""
     gone = member["state"] in ("dead", "left")
-    at = member.get("gone_at") if gone else member["incarnation"] // 10**9
+    at = member["gone_at"] if gone else member["incarnation"] // 10**9
     try:
         return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%dT%H:%M:%SZ}" if at else None
     except (OverflowError, ValueError, OSError):
@@ -35,7 +35,7 @@ def since(member: Mapping[str, Any]) -> str | None:
 def described(member: Mapping[str, Any], statistics: Mapping[str, Any]) -> dict[str, Any]:
     """A member as ``--json`` shows it, with its connections from a node's statistics."""
     node = member["node"]
-    member = {**member, "gone_at": statistics["members"].get(node, member).get("gone_at")}
+    member = {**member, "gone_at": statistics["members"].get(node, member)["gone_at"]}
     return {
         **member,
         "since": since(member),

@@ -19,11 +19,6 @@ from laminar.node.settings import read_config
 from laminar.support.durable import replace_file
 from laminar.support.units import plural
 
-_BACKUP_ADVICE = {
-    404: "backups require Laminar 0.2.0 or newer on the node",
-    503: "--local saves this voter's replica without a quorum",
-}
-
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the action; returns the exit code."""
@@ -49,8 +44,9 @@ async def _backup(arguments: argparse.Namespace, client: AdminClient) -> None:
     try:
         data = await client.download("/backup", local=str(arguments.local))
     except AdminRefusedError as error:
-        if error.status in _BACKUP_ADVICE:
-            raise StoreError(f"{error}; {_BACKUP_ADVICE[error.status]}") from error
+        if error.status == 503:
+            advice = "--local saves this voter's replica without a quorum"
+            raise StoreError(f"{error}; {advice}") from error
         raise
     state = decode_backup(data, f"the response of {arguments.admin}")
     _save(Path(arguments.file), data)

@@ -56,7 +56,7 @@ async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
 async def _leader_view(client: AdminClient) -> dict[str, Any] | None:
     """The leader's view, or ``None`` if no leader responds."""
     node = await client.get("/statistics")
-    leaderless = node.get("consensus") is not None and node["consensus"]["leader"] is None
+    leaderless = node["consensus"] is not None and node["consensus"]["leader"] is None
     timeout_s = max(_ELECTION_S, _STARTUP_S - node["uptime_s"]) if leaderless else None
     with anyio.move_on_after(timeout_s):
         try:
@@ -72,6 +72,6 @@ def _describe(status: dict[str, Any]) -> list[str]:
         f"leader  {printable(status['leader'] or 'none')}, term {status['term']}",
         f"log     {count(status['last_index'])} entries, {size(status['log_bytes'])}",
     ]
-    if status["leader"] and status.get("cluster_version", 1) < CLUSTER_VERSION:
+    if status["leader"] and status["cluster_version"] < CLUSTER_VERSION:
         head.append(f"note    {UPGRADE_ADVICE}")
     return [*head, "", *lines(status)]

@@ -20,6 +20,7 @@ from laminar.errors import NAMED_MAX
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom
 from laminar.node.doctor.status import Status
+from laminar.wire.frames import TOO_OLD_ADVICE
 
 ABSENT: Final = (
     "unreachable nodes are listed above; a node that is not listed has not joined: start it with a "
@@ -124,6 +125,7 @@ ADVICE: Final = {
     "tls": "set TLS on both sides",
     "magic": "another service is listening at this address: check host and port",
     "version": "run Laminar versions with compatible protocols",
+    "release": TOO_OLD_ADVICE,
     "timeout": "another service is listening at this address, or the process is unresponsive",
     "hangup": "the node rejects connections: check its limits and its log",
 }

@@ -23,9 +23,9 @@ class Status:
     voters: tuple[str, ...] = ()
     """The voters in the node's configuration."""
     consensus: ConsensusStatistics | None = None
-    """The state of the node's replica, if it has one. Laminar 0.1.0 does not report it."""
+    """The state of the node's replica, if it has one."""
     calls_back: bool = False
-    """Whether the node serves reverse probes, which need gossip and Laminar 0.2."""
+    """Whether the node serves reverse probes, which need gossip."""
     failed_links: tuple[str, ...] = ()
     """Descriptions of the node's links to other nodes that fail now."""
     gil_wait_s: float = 0.0

@@ -40,19 +40,7 @@ from laminar.shuffle.compression.link_meter import LinkMeter
 from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.channel import InboundChannel, Mailbox
 from laminar.wire import control
-from laminar.wire.frames import (
-    KIND_NAMES,
-    SEQUENCED_MAX,
-    VERSION_COMPRESSED,
-    VERSION_GRANTS,
-    VERSION_MAX,
-    VERSION_REVERSE_RESET,
-    Body,
-    Flag,
-    Frame,
-    Kind,
-    encode_frame,
-)
+from laminar.wire.frames import KIND_NAMES, SEQUENCED_MAX, Body, Flag, Frame, Kind, encode_frame
 from laminar.wire.messages import Close, Hello, Welcome
 
 CONTROL_MESSAGE_BYTES_MAX = 256
@@ -89,8 +77,6 @@ class InboundSession:
         """The round of the first connection, by which the peer identifies this session."""
         self.channels: dict[str, InboundChannel] = {}
         self.connections = 0
-        self.has_sent = False
-        """Whether the peer has sent any frame after a handshake."""
         self.begun = False
         """Whether the peer has opened any channel."""
         self.awaiting: frozenset[str] | None = None
@@ -120,7 +106,6 @@ class InboundSession:
         """The newest token to confirm, which confirms those before."""
         self._ping = False
         """Whether a keepalive PING is due."""
-        self._version = VERSION_MAX
         self.meter: LinkMeter | None = None
         """Measures the current connection, if the peer has asked for that."""
         self._rate: int | None = None
@@ -128,9 +113,7 @@ class InboundSession:
 
     # -- the connection ------------------------------------------------------------------
 
-    def attach(
-        self, hello: Hello, local: NodeId, incarnation: Incarnation, version: int = VERSION_MAX
-    ) -> bytes:
+    def attach(self, hello: Hello, local: NodeId, incarnation: Incarnation) -> bytes:
         """Start a connection, superseding the previous one; return the WELCOME frame.
 
         Raises :class:`~laminar.errors.ProtocolError` when ``hello`` is of an older round
@@ -151,7 +134,7 @@ class InboundSession:
         self._losses.clear()
         self._pong = None
         self._ping = False
-        self._version, self.meter, self._rate = version, None, None
+        self.meter, self._rate = None, None
         welcome = Welcome(
             node=local,
             incarnation=incarnation,
@@ -159,9 +142,9 @@ class InboundSession:
             control_frames=self.config.control_frames_max,
             since=self.since,
             channels={name: channel.resume_position() for name, channel in self.channels.items()},
-            exclusive_bytes=self._budget.exclusive_bytes * (version >= VERSION_GRANTS),
+            exclusive_bytes=self._budget.exclusive_bytes,
         )
-        return encode_frame(Kind.WELCOME, control.encode_welcome(welcome, version))
+        return encode_frame(Kind.WELCOME, control.encode(welcome))
 
     def detach(self) -> None:
         """The connection is gone, and its unused grants with it."""
@@ -233,13 +216,12 @@ class InboundSession:
     def _compressed(self, frame: Frame) -> Frame:
         """``frame`` with a body that has the length of its original, and is restored on demand."""
         known = Flag.STREAM_START | Flag.TAGGED | Flag.COMPRESSED
-        if frame.flags & ~known or self._version < VERSION_COMPRESSED:
+        if frame.flags & ~known:
             raise ProtocolError("flags", f"unknown flags {frame.flags:#x}")
         body = CompressedBody(frame.body, self.config.max_frame_bytes)
         return frame._replace(body=cast(Body, body))
 
     def _on_connection_frame(self, frame: Frame) -> Close | None:
-        self.has_sent = True
         body = frame.body_bytes()
         if frame.kind == Kind.OPEN:
             self._open(frame.channel, control.decode_channel_name(body), frame.sequence)
@@ -250,11 +232,11 @@ class InboundSession:
             channel.fingerprint, channel.is_exchange = control.decode_fingerprint(body), True
             if channel.mailbox is not None:
                 channel.mailbox.put_fingerprint(channel)
-        elif frame.kind == Kind.REQUEST and self._version >= VERSION_GRANTS:
+        elif frame.kind == Kind.REQUEST:
             self._request(self._channel(frame.channel), frame.sequence)
         elif frame.kind == Kind.PING:
             self._pong = max(frame.sequence, self._pong or 0)
-        elif frame.kind == Kind.RATE and self._version >= VERSION_COMPRESSED:
+        elif frame.kind == Kind.RATE:
             self.meter = LinkMeter()
         elif frame.kind == Kind.CLOSE:
             return control.decode_close(body)
@@ -346,7 +328,7 @@ class InboundSession:
 
     def report_loss(self, name: str, why: str) -> None:
         """Notify the peer that this node cannot deliver its own channel ``name`` to it."""
-        if self._version >= VERSION_REVERSE_RESET and len(self._losses) < self.config.channels_max:
+        if len(self._losses) < self.config.channels_max:
             self._losses.append(encode_frame(Kind.RESET, control.encode_reset(name, why)))
             self.wake()
 

@@ -19,7 +19,7 @@ from laminar.shuffle.compression.bodies import CompressibleBody
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.window import SendBuffer, SentFrame
 from laminar.wire import control
-from laminar.wire.frames import HEADER, HEADER_BYTES, VERSION_COMPRESSED, Flag, Kind, encode_frame
+from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
 
 TURN_BYTES = 256 * 1024
 """How much one channel may send before the next one gets its turn."""
@@ -50,8 +50,6 @@ class ChannelScheduler:
         """The compression rule of the current connection, if it may compress."""
         self._adaptive = adaptive
         self._subscribed = False
-        self.version = 1
-        """The protocol version of the current connection."""
         self._ready: deque[OutboundChannel] = deque()
 
     def __bool__(self) -> bool:
@@ -65,10 +63,9 @@ class ChannelScheduler:
             self._ready.append(channel)
 
     def clear(self) -> None:
-        """Start a new connection, which may take another path or reach another release."""
+        """Start a new connection, which may take another path."""
         self._ready.clear()
-        compresses = self._adaptive and self.version >= VERSION_COMPRESSED
-        self.rule, self._subscribed = CompressionRule() if compresses else None, False
+        self.rule, self._subscribed = CompressionRule() if self._adaptive else None, False
 
     def on_rate(self, bytes_per_s: int) -> None:
         """Process the receiver's measurement of the link; 0 if it found no limit."""
@@ -95,7 +92,7 @@ class ChannelScheduler:
                 continue  # the channel was removed
             if not channel.announced:
                 buffers.append(_announce(channel))
-            if channel.fingerprint_due and self.version >= 2:
+            if channel.fingerprint_due:
                 channel.fingerprint_due = False
                 body = control.encode_fingerprint(channel.fingerprint)
                 buffers.append(encode_frame(Kind.FINGERPRINT, body, channel=channel.number))

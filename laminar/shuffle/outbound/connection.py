@@ -40,7 +40,7 @@ from laminar.shuffle.outbound.writer import Writer
 from laminar.shuffle.peer_events import PeerState
 from laminar.wire.close_frame import RECEIVER_DONE
 from laminar.wire.control import decode_reset
-from laminar.wire.frames import VERSION_REVERSE_RESET, Frame, FrameDecoder, Kind
+from laminar.wire.frames import Frame, FrameDecoder, Kind
 from laminar.wire.messages import Data
 from laminar.wire.watchdog import Watchdog
 
@@ -441,7 +441,7 @@ class Link:
         if session.state is State.OPEN:
             if frame.kind == Kind.CREDIT and session.confirms_delivery(frame):
                 self._budget.renew()
-            if frame.kind == Kind.RESET and session.scheduler.version >= VERSION_REVERSE_RESET:
+            if frame.kind == Kind.RESET:
                 name, why = decode_reset(frame.body_bytes())
                 why = f"peer {session.peer} cannot deliver {name!r} to this node: {why}"
                 self._on_reverse_loss(name, PeerUnreachableError(why, peer=session.peer))

@@ -28,7 +28,6 @@ from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.support.backoff import backoff_s
 from laminar.support.gil import GIL_MONITOR
-from laminar.wire.control import TOO_OLD
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, describe_failure, handshaking
 from laminar.wire.frames import PREFACE, FrameDecoder, encode_preface
@@ -145,7 +144,8 @@ class Connector:
             raise
         except Exception as error:
             if isinstance(error, ProtocolError) and error.reason == "release":
-                raise HandshakeRefusedError(f"peer {self._session.peer} {TOO_OLD}") from error
+                refusal = f"cannot connect to peer {self._session.peer}: {error.detail}"
+                raise HandshakeRefusedError(refusal) from error
             self._note_failure(error, budget, resolved=resolved)
         pause = budget.within(self.pause_s(failures))
         budget.spend(pause)

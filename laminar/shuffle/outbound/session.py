@@ -37,7 +37,7 @@ from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.channel_scheduler import ChannelScheduler, Outgoing, join_small
 from laminar.shuffle.outbound.channel_table import ChannelTable
 from laminar.wire import control
-from laminar.wire.frames import KIND_NAMES, VERSION_INTERNAL, Frame, Kind, encode_frame, negotiate
+from laminar.wire.frames import KIND_NAMES, Frame, Kind, encode_frame, negotiate
 from laminar.wire.handshake import ClientHandshake
 from laminar.wire.messages import Close, Data, Hello, Welcome
 
@@ -280,7 +280,7 @@ class OutboundSession:
 
         Raises :class:`~laminar.errors.ProtocolError` if it is invalid or incompatible.
         """
-        self.scheduler.version = negotiate(preface)
+        negotiate(preface)
         if self._handshake is not None:
             self._handshake.peer_preface = preface
 
@@ -366,11 +366,6 @@ class OutboundSession:
         self._table.window_bytes, self._table.control_frames = window_bytes, control_frames
         self._table.exclusive_bytes = welcome.exclusive_bytes or UNLIMITED
         self.scheduler.clear()
-        if self.scheduler.version < VERSION_INTERNAL:
-            for channel in [
-                candidate for candidate in self.channels.values() if candidate.internal
-            ]:
-                self._table.release(channel.name)
         known = self._table.connected(welcome.channels)
         for channel in self._by_number.values():
             channel.announced = channel.scheduled = False

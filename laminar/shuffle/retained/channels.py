@@ -5,24 +5,18 @@ The fetcher sends its requests on one such channel, and the server its responses
 
 from __future__ import annotations
 
-from laminar.errors import ChannelClosedError
 from laminar.model import NodeId
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Arrived
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.connection import Link
-from laminar.shuffle.outbound.session import State
 from laminar.shuffle.sender import ShuffleSender
-from laminar.wire.frames import VERSION_INTERNAL
 
 
 def channel_to(sender: ShuffleSender, peer: NodeId, name: str) -> tuple[Link, OutboundChannel]:
     """Open the channel ``name`` to ``peer``. If the peer's address is unknown, the link waits."""
     link = sender._links.get(peer) or sender._start_link(peer)
-    session = link.session
-    if session.state is State.OPEN and session.scheduler.version < VERSION_INTERNAL:
-        raise ChannelClosedError(f"peer {peer} runs a release without retained output", peer=peer)
-    return link, session.channel(name)
+    return link, link.session.channel(name)
 
 
 def schedule(link: Link, channel: OutboundChannel) -> None:

@@ -96,9 +96,8 @@ class Request(Struct, frozen=True, omit_defaults=True):
     frame_bytes: Positive
     """The size of the largest frame that the reader wants."""
     known_headers: Annotated[tuple[Unsigned, ...], Meta(max_length=KNOWN_HEADERS_MAX)] = ()
-    """The checksums of headers that the reader has. Holders before 0.6.0 ignore this field."""
+    """The checksums of headers that the reader has."""
     drop: Drop | None = None
-    """Holders before 0.7.0 ignore this field."""
 
     def __post_init__(self) -> None:
         if sum(part.partitions for part in self.parts) > PARTITIONS_MAX:

@@ -1,6 +1,5 @@
 """Invalid datagrams: no crash, no state change, no reply, and a count by reason."""
 
-import hmac
 import random
 import struct
 from unittest.mock import patch
@@ -112,12 +111,6 @@ def wrong_seal_version(sender, answer):
     return [b"\x02" + sender.good()[1:]]
 
 
-def of_release_5d7eed5(sender, answer):
-    datagram = bytearray(sender.good())
-    datagram[5:9] = hmac.digest(KEY, b"laminar gossip key id", "sha256")[:4]
-    return [bytes(datagram)]
-
-
 def oversized(sender, answer):
     return [sender.good().ljust(DATAGRAMS.datagram_bytes_max + 1, b"\0")]
 
@@ -163,7 +156,6 @@ BAD = {
     unsealed: "unsealed",
     wrong_cluster: "cluster",
     wrong_seal_version: "version",
-    of_release_5d7eed5: "too_old",
     oversized: "size",
     as_large_as_udp_allows: "size",
     random_bytes: "version",

@@ -19,7 +19,6 @@ from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate
 from laminar.wire.frames import Flag, Kind
 from tests.shuffle.endpoints import cluster
-from tests.simulation.old_release import OldRelease
 from tests.wiring import KIB, MIB, QUICK, Raw, eventually, limited, numbered
 
 AUTO = replace(QUICK, compression="auto", window_bytes=MIB, coalesce_bytes=1)
@@ -47,10 +46,10 @@ async def transfer(sender, receiver, batches=BATCHES, pause_s=0):
     return link.bytes_sent / link.bytes_unencoded
 
 
-def simulated(faults, *, configs=(AUTO, AUTO), wrap=lambda network: network, **how):
+def simulated(faults, *, configs=(AUTO, AUTO), **how):
     async def scenario(simulation):
         host, fixed = simulation.network.host, {"rng": simulation.rng, "incarnation": 1}
-        network = wrap(host("b"))
+        network = host("b")
         async with (
             ShuffleReceiver.bind("b", "b:0", config=configs[1], network=network, **fixed) as b,
             ShuffleSender("a", config=configs[0], network=host("a"), **fixed) as a,
@@ -85,10 +84,6 @@ def test_only_a_slow_link_is_compressed_under_tls(tmp_path, monkeypatch, large_r
 
 def test_a_fast_link_is_not_compressed_however_slow_the_consumer():
     assert simulated(FAST).result == simulated(FAST, pause_s=0.5).result == 1
-
-
-def test_an_older_receiver_gets_plain_frames():
-    assert simulated(SLOW, wrap=OldRelease).result == 1
 
 
 @pytest.fixture
