@@ -65,10 +65,6 @@ class Lifecycle:
         """The replicas known to be waiting for bootstrap, including this one."""
         self._applicants: dict[NodeId, ReplicaId] = {}
         """Replicas that have requested to become voters of this cluster."""
-        self._supported = {replica: CLUSTER_VERSION}
-        """The newest cluster version that each replica supports, as of its last message."""
-        self._reported_version = 1
-        """The newest cluster version in a peer's log; 0.1.0 omits it from the logs it writes."""
         self._request_at = now
         self._outbox: list[tuple[NodeId, bytes]] = []
 
@@ -92,7 +88,7 @@ class Lifecycle:
         """Advance the clock to ``now``."""
         if self.replica is not None:
             self.replica.tick(now)
-            self._upgrade(self.replica)
+            _migrate_cluster_version(self.replica)
         if now >= self._request_at:
             self._request_at = now + JOIN_INTERVAL_S
             if self.replica is None or self.id not in self.replica.log.membership.voters:
@@ -104,8 +100,8 @@ class Lifecycle:
         """Handle the message ``data`` from the node ``peer``.
 
         Raises :class:`~laminar.errors.ProtocolError`, with the reason ``cluster`` when it belongs
-        to another one, ``recipient`` when the message is for an earlier replica of this node,
-        ``version`` when the sender is too old to lead, and ``consensus`` when it is malformed.
+        to another one, ``recipient`` when the message is for an earlier replica of this node, and
+        ``consensus`` when it is malformed.
         """
         envelope = decode(peer, data)
         sender, message = envelope.sender, envelope.message
@@ -120,7 +116,6 @@ class Lifecycle:
         if envelope.recipient not in (None, self.id):
             detail = f"{peer} addressed replica {envelope.recipient}, but this replica is {self.id}"
             raise ProtocolError("recipient", detail, peer=peer)
-        self._supported[sender] = envelope.supported_version
         if isinstance(message, JoinRequest):
             self._handle_join_request(sender)
         elif isinstance(message, JoinReply):
@@ -131,9 +126,9 @@ class Lifecycle:
         elif not envelope.cluster:
             raise ProtocolError("cluster", f"{peer} belongs to no cluster", peer=peer)
         else:
-            self._reported_version = max(self._reported_version, envelope.cluster_version)
-            if isinstance(message, VoteRequest):
-                self._check_candidate(self.replica, sender)
+            membership = self.replica.log.membership
+            if isinstance(message, VoteRequest) and sender not in membership.replicas:
+                self._applicants[peer] = sender  # it is unaware of its removal
             self.replica.receive(sender, message, now)
 
     def set_voter(self, replica: Replica, node: NodeId, *, votes: bool) -> bool:
@@ -149,8 +144,6 @@ class Lifecycle:
                     f"{node} has not requested to join the voters: run it with a "
                     "`replica_folder`, and `voters` that name a voter of this cluster"
                 )
-            if reason := self._too_old(self._applicants[node]):
-                raise ConfigError(reason)
             replica.admit(self._applicants[node])
         elif votes or not members:
             return replica.commit >= replica.log.membership_index
@@ -170,40 +163,6 @@ class Lifecycle:
         outbox, self._outbox = self._outbox, []
         return outbox
 
-    @property
-    def _version(self) -> int:
-        """The cluster version in the local log, committed or not."""
-        return 1 if self.replica is None else self.replica.log.membership.version
-
-    def _common_version(self, replicas: Iterable[ReplicaId]) -> int:
-        """The newest cluster version that this replica and all of ``replicas`` support."""
-        return min(self._supported.get(replica, 1) for replica in (self.id, *replicas))
-
-    def _upgrade(self, replica: Replica) -> None:
-        """As the leader, raise the cluster version once every replica supports a newer one."""
-        if replica.leadership is None or self._version >= CLUSTER_VERSION:
-            return
-        members = replica.log.membership
-        version = max(self._common_version(members.replicas), self._reported_version)
-        if members.version < version <= self._supported[self.id]:
-            with suppress(NotLeaderError, Backpressure):  # retried at the next tick
-                replica.change_membership(ReplicaSet(members.voters, members.learners, version))
-
-    def _too_old(self, replica: ReplicaId) -> str:
-        """Why ``replica`` must not be elected or promoted; empty if it may be."""
-        if self._supported[replica] >= self._version:
-            return ""
-        return (
-            f"{node_of(replica)} runs a release that does not support cluster version "
-            f"{self._version}, so it cannot be elected or become a voter: upgrade it"
-        )
-
-    def _check_candidate(self, replica: Replica, candidate: ReplicaId) -> None:
-        if candidate not in replica.log.membership.replicas:
-            self._applicants[node_of(candidate)] = candidate  # it is unaware of its removal
-        if reason := self._too_old(candidate):  # as the leader it would ignore leases
-            raise ProtocolError("version", reason, peer=node_of(candidate))
-
     def _handle_join_request(self, sender: ReplicaId) -> None:
         """Handle a join request from ``sender``."""
         if self.replica is not None:
@@ -211,8 +170,6 @@ class Lifecycle:
             self._send(node_of(sender), sender, reply)
             self._applicants[node_of(sender)] = sender
             if node_of(sender) in map(node_of, self.replica.log.membership.replicas):
-                if reason := self._too_old(sender):
-                    raise ProtocolError("version", reason, peer=node_of(sender))
                 with suppress(NotLeaderError, Backpressure):  # the sender retries
                     self.replica.admit(sender)
         else:
@@ -230,11 +187,24 @@ class Lifecycle:
             return
         if self.voters[:1] == [node_of(self.id)] and self._bootstrap_peers.keys() >= {*self.voters}:
             voters = tuple(sorted(self._bootstrap_peers[voter] for voter in self.voters))
-            membership = ReplicaSet(voters, version=self._common_version(voters))
+            membership = ReplicaSet(voters, version=CLUSTER_VERSION)
             self.join_reply = JoinReply(self._new_cluster, membership)
 
     def _send(
         self, node: NodeId, to: ReplicaId | None, message: Message | JoinRequest | JoinReply
     ) -> None:
-        versions = self._supported[self.id], self._version
-        self._outbox.append((node, encode(Envelope(self.cluster, self.id, to, message, *versions))))
+        version = 1 if self.replica is None else self.replica.log.membership.version
+        envelope = Envelope(self.cluster, self.id, to, message, CLUSTER_VERSION, version)
+        self._outbox.append((node, encode(envelope)))
+
+
+def _migrate_cluster_version(replica: Replica) -> None:
+    """As the leader of a log of Laminar 0.1.0, record that nodes now lead under leases.
+
+    A voter that still runs 0.1.0 cannot connect, so the entry commits on a majority that never
+    elects it.
+    """
+    members = replica.log.membership
+    if members.version < CLUSTER_VERSION and replica.leadership is not None:
+        with suppress(NotLeaderError, Backpressure):  # retried at the next tick
+            replica.change_membership(ReplicaSet(members.voters, members.learners, CLUSTER_VERSION))

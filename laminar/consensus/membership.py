@@ -21,7 +21,7 @@ CLUSTER_VERSION: Final = 2
 """The newest cluster version that this release supports.
 
 1. Only the Raft leader runs ``Node.lead`` blocks (Laminar 0.1.0).
-2. Any node runs them, under a lease. Replicas that support only version 1 must not be elected.
+2. Any node runs them, under a lease.
 """
 
 
@@ -41,7 +41,7 @@ class ReplicaSet(msgspec.Struct, frozen=True, array_like=True):
     voters: tuple[ReplicaId, ...]
     learners: tuple[ReplicaId, ...] = ()
     version: int = 1
-    """The cluster version. The leader raises it once every replica supports a newer one."""
+    """The cluster version. The leader raises that of an older log."""
 
     @property
     def replicas(self) -> tuple[ReplicaId, ...]:

@@ -132,9 +132,9 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """``None`` addresses any replica on the node."""
     message: Message | JoinRequest | JoinReply
     supported_version: int = 1
-    """The newest cluster version that the sender supports."""
+    """The newest cluster version that the sender supports. Only peers of 0.7.0 read it."""
     cluster_version: int = 1
-    """The cluster version in the sender's log."""
+    """The cluster version in the sender's log. Only peers of 0.7.0 read it."""
 
 
 _encoder = msgspec.msgpack.Encoder()

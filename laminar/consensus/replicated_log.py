@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 import secrets
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from threading import Condition
 from typing import Final, Generic, Self, TypeVar
@@ -179,28 +179,21 @@ class ReplicatedLog:
 
     @asynccontextmanager
     async def lead(self, name: str) -> AsyncIterator[int]:
-        """Wait until this node is the Raft leader, and run one block at a time per ``name``."""
+        """Wait until this node is the Raft leader, and run one block at a time per ``name``.
+
+        Yields the term. When this node steps down, the block is cancelled and raises
+        :class:`~laminar.errors.NotLeaderError`.
+        """
         async with self._led.setdefault(name, anyio.Lock()):
             while not self._term:
                 await self._elected.wait()
-            with self.while_leader() as term:
-                yield term
-
-    @contextmanager
-    def while_leader(self) -> Iterator[int]:
-        """Yield the current term, and cancel the block when this node steps down.
-
-        Raises :class:`~laminar.errors.NotLeaderError` then, or at once if it is not the leader.
-        """
-        if not self._term:
-            raise NotLeaderError(f"{self._node} is not the Raft leader")
-        term, block = self._term, anyio.CancelScope()
-        self._blocks.add(block)
-        try:
-            with block:
-                yield term
-        finally:
-            self._blocks.discard(block)
+            term, block = self._term, anyio.CancelScope()
+            self._blocks.add(block)
+            try:
+                with block:
+                    yield term
+            finally:
+                self._blocks.discard(block)
         if block.cancelled_caught:
             raise NotLeaderError(f"{self._node} is no longer the leader: term {term} has ended")
 
@@ -390,7 +383,7 @@ class ReplicatedLog:
             change = "added" if voter in membership.voters else "removed"
             _log.warning("voter %s was %s; the voters are now %s", voter, change, voters)
         if membership.version != before.version:
-            _log.info("all voters are upgraded; the cluster version is %d", membership.version)
+            _log.info("the log is migrated; the cluster version is %d", membership.version)
 
     def _follow_role(self, replica: Replica) -> None:
         """Wake or cancel the leader-only blocks when this node gains or loses leadership."""

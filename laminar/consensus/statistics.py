@@ -16,8 +16,8 @@ NO_QUORUM_ADVICE: Final = (
 )
 
 UPGRADE_ADVICE: Final = (
-    "only the Raft leader can lead until every voter has run Laminar 0.2.0 or newer: upgrade the "
-    "remaining voters, or remove them with `laminar voters remove`"
+    "the Raft log of Laminar 0.1.0 is not migrated yet: upgrade the remaining voters, or remove "
+    "them with `laminar voters remove`"
 )
 
 
@@ -46,7 +46,7 @@ class ConsensusStatistics:
     refused: Mapping[str, int]
     """Rejected messages, by reason."""
     cluster_version: int = 1
-    """The committed cluster version; 1 until every voter has been upgraded from 0.1.0."""
+    """The committed cluster version; 1 until a log of Laminar 0.1.0 is migrated."""
 
     @property
     def has_quorum(self) -> bool | None:

@@ -14,7 +14,6 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from laminar.consensus.replicated_log import ReplicatedLog
 from laminar.consensus.statistics import UPGRADE_ADVICE
 from laminar.errors import ConflictError, LeaseLostError, MetadataUnavailableError, NotLeaderError
 from laminar.metadata.store import ABSENT, MetadataStore
@@ -24,6 +23,9 @@ _LEASE_VERSION: Final = 2
 """The first cluster version in which every node respects leader leases."""
 
 _RETRY_S: Final = 0.25
+
+_MIGRATION_POLLS: Final = 4
+"""Polls before a warning: a new leader needs a moment to migrate the log."""
 
 _PROBE_S: Final = 10.0
 """Interval at which a waiting candidate checks that the store is available."""
@@ -65,54 +67,34 @@ async def lead(store: MetadataStore, name: str, node: str, lease_s: float) -> As
             await anyio.sleep(_RETRY_S)
 
 
-class VoterElection:
-    """Election on the voters' store, safe during a rolling upgrade.
+@asynccontextmanager
+async def lead_on_voters(
+    store: MetadataStore, voters: Voters, name: str, node: str, lease_s: float
+) -> AsyncIterator[int]:
+    """Like :func:`lead`, on the store of ``voters``."""
+    await _wait_for_migration(voters, name, node)
+    async with lead(store, name, node, lease_s) as token:
+        yield token
 
-    Laminar 0.1.0 ignores leases: it runs every block on the Raft leader, with the Raft term as the
-    token. Until the cluster version rules out such a leader, a block therefore needs both Raft
-    leadership and the lease. The lease keeps it exclusive when the version changes under it.
+
+async def _wait_for_migration(voters: Voters, name: str, node: str) -> None:
+    """Wait until the Raft log is no longer that of Laminar 0.1.0.
+
+    Until then, earlier releases lead with the Raft term as the token, which is below any revision.
     """
-
-    def __init__(
-        self, node: str, store: MetadataStore, voters: Voters, log: ReplicatedLog | None
-    ) -> None:
-        self._node, self._store, self._voters, self._log = node, store, voters, log
-
-    @asynccontextmanager
-    async def lead(self, name: str, lease_s: float) -> AsyncIterator[int]:
-        """See :meth:`laminar.Node.lead`."""
-        while (log := await self._wait_eligible(name)) is not None:
-            granted = False
-            try:
-                with log.while_leader() as term:
-                    async with lead(self._store, name, self._node, lease_s) as token:
-                        granted = True
-                        # A revision would fence out a later 0.1.0 leader, whose token is a term.
-                        yield token if log.cluster_version >= _LEASE_VERSION else term
-                return
-            except NotLeaderError:
-                if granted:
-                    raise
-        async with lead(self._store, name, self._node, lease_s) as token:
-            yield token
-
-    async def _wait_eligible(self, name: str) -> ReplicatedLog | None:
-        """Wait until this node may campaign; return the log if it must stay the Raft leader."""
-        warned = False
-        while True:
-            try:
-                status = await self._voters.status()
-            except MetadataUnavailableError as error:
-                _log.warning("%s is waiting to lead %r: %s", self._node, name, error)
-                continue
-            if status.cluster_version >= _LEASE_VERSION:
-                return None
-            if status.leader == self._node and self._log is not None:
-                return self._log
-            if not warned:
-                _log.warning("%s is waiting to lead %r: %s", self._node, name, UPGRADE_ADVICE)
-                warned = True
-            await anyio.sleep(_RETRY_S)
+    polls = 0
+    while True:
+        try:
+            status = await voters.status()
+        except MetadataUnavailableError as error:
+            _log.warning("%s is waiting to lead %r: %s", node, name, error)
+            continue
+        if status.cluster_version >= _LEASE_VERSION:
+            return
+        polls += 1
+        if polls == _MIGRATION_POLLS:
+            _log.warning("%s is waiting to lead %r: %s", node, name, UPGRADE_ADVICE)
+        await anyio.sleep(_RETRY_S)
 
 
 async def _wait_absent(store: MetadataStore, key: str) -> None:

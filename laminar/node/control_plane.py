@@ -138,7 +138,7 @@ class ControlPlane:
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """See :meth:`laminar.Node.lead`."""
-        from laminar.metadata.election import VoterElection, lead
+        from laminar.metadata.election import lead, lead_on_voters
 
         if self._metadata is None:
             raise ConfigError(
@@ -149,9 +149,7 @@ class ControlPlane:
         if self._voters is None:
             return lead(self._metadata, name, self._node, lease_s)
         lease_s = max(1, min(lease_s, _LEASE_ELECTIONS * self._config.consensus.election_timeout_s))
-        return VoterElection(self._node, self._metadata, self._voters, self._log).lead(
-            name, lease_s
-        )
+        return lead_on_voters(self._metadata, self._voters, name, self._node, lease_s)
 
     def statistics(self) -> ConsensusStatistics | None:
         """The statistics of the node's replica, if it has one."""

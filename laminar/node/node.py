@@ -360,8 +360,6 @@ class Node(DataPlane):
         any name. If the lease is lost, the block is cancelled and raises
         :class:`~laminar.errors.NotLeaderError`. A paused process notices that late, so systems
         that the block writes to should check the fencing ``token``, which rises with each grant.
-
-        While any voter runs Laminar 0.1.0, only the Raft leader leads, with its term as the token.
         """
         return self._require(self._control_plane).lead(name)
 

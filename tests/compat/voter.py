@@ -1,4 +1,4 @@
-"""A voter that writes, leads, claims a job and exchanges rows, on this or an earlier release.
+"""A voter that writes, leads, claims a job and exchanges rows, on this or the previous release.
 
 It appends its events to a journal that all voters share, which orders them.
 """
@@ -20,11 +20,7 @@ from laminar.errors import (
     PeerRestartedError,
     PeerUnreachableError,
 )
-
-if laminar.__version__ == "0.1.0":
-    from laminar.flow.job_claim import JobClaim
-else:
-    from laminar.flow.control.job_claim import JobClaim
+from laminar.flow.control.job_claim import JobClaim
 
 PEER_ERRORS = (ChannelClosedError, PeerLostError, PeerRestartedError, PeerUnreachableError)
 KEYS = list(range(30))

@@ -8,8 +8,8 @@ from laminar.config import ConsensusConfig
 from laminar.consensus.entries import PersistentState, Snapshot
 from laminar.consensus.lifecycle import Lifecycle
 from laminar.consensus.membership import ReplicaSet
-from laminar.consensus.messages import AppendRequest, Envelope, JoinRequest, VoteRequest, encode
-from laminar.errors import ConfigError, ProtocolError
+from laminar.consensus.messages import AppendRequest, Envelope, encode
+from laminar.errors import ProtocolError
 
 
 def new_lifecycle(replica, voters="abc"):
@@ -93,24 +93,12 @@ def test_a_malformed_message_raises_protocol_error():
             lifecycle.receive("b", data, 0.0)
 
 
-def test_a_cluster_bootstrapped_with_an_old_voter_has_version_1():
-    a = new_lifecycle("a@1", "ab")
-    a.receive("b", encode(Envelope("", "b@1", None, JoinRequest())), 0.0)
-    assert a.join_reply.membership.version == 1
-
-
-def test_an_old_replica_is_neither_elected_nor_promoted_after_the_upgrade():
-    lifecycle = new_lifecycle("a@1")
-    replica = lifecycle.start(
-        "mine", PersistentState(Snapshot(0, 0, ReplicaSet(("a@1", "b@1"), version=2))), 0.0
-    )
-    for envelope in (
-        Envelope("mine", "b@1", "a@1", VoteRequest(9, 9, 9)),
-        Envelope("", "b@2", None, JoinRequest()),
-    ):
-        with pytest.raises(ProtocolError, match="b runs a release that does not support"):
-            lifecycle.receive("b", encode(envelope), 5.0)
-    assert replica.term == 0
-    lifecycle.receive("d", encode(Envelope("", "d@1", None, JoinRequest())), 5.0)
-    with pytest.raises(ConfigError, match="upgrade it"):
-        lifecycle.set_voter(replica, "d", votes=True)
+def test_the_leader_migrates_a_log_of_cluster_version_1():
+    lifecycle, members = new_lifecycle("a@1", "a"), ReplicaSet(("a@1",), ("b@1",), version=1)
+    replica = lifecycle.start("mine", PersistentState(Snapshot(0, 0, members)), 0.0)
+    for step in range(10):
+        now = step / 100
+        lifecycle.tick(now)
+        if (write := replica.take(now).write) is not None:
+            replica.written(write.number, now)
+    assert replica.log.membership_at(replica.commit) == ReplicaSet(("a@1",), ("b@1",), version=2)

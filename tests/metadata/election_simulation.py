@@ -1,4 +1,4 @@
-"""Whole nodes compete for leadership in virtual time, through faults and a rolling upgrade.
+"""Whole nodes compete for leadership in virtual time, through faults.
 
 python -m tests.metadata.election_simulation FIRST END
 """
@@ -72,21 +72,19 @@ def node_on(host):
 class World:
     def __init__(self, simulation):
         self.rng, self.network = simulation.rng, simulation.network
-        self.old = set(self.rng.sample(VOTERS, self.rng.randrange(4)))
         self.hosts, self.scopes, self.nodes = {}, {}, {}
-        self.holder, self.last = None, (0, None)
+        self.holder, self.last_token = None, 0
         self.violations, self.counts = [], Counter()
 
     @contextmanager
     def granted(self, name, token):
-        """Check the invariants. Only a Raft term may repeat, and only on the same node."""
-        is_term = token < 10**6
+        """Check the invariants."""
         if self.holder is not None:
             self.violations.append(f"overlap: {name} and {self.holder}")
-        if token <= self.last[0] and not (is_term and (token, name) == self.last):
-            self.violations.append(f"token order: {token, name} after {self.last}")
-        self.counts["term grants" if is_term else "lease grants"] += 1
-        self.holder, self.last = name, (token, name)
+        if token <= self.last_token:
+            self.violations.append(f"token order: {token} of {name} after {self.last_token}")
+        self.counts["grants"] += 1
+        self.holder, self.last_token = name, token
         try:
             yield
         finally:
@@ -96,18 +94,15 @@ class World:
         while True:
             self.hosts[name] = self.network.host(name)
             async with node_on(self.hosts[name]) as node:
-                self.nodes[name], lead = node, node.lead
-                if name in self.old:  # as 0.1.0 behaves
-                    log = node._control_plane._log
-                    log._lifecycle._supported[log._lifecycle.id], lead = 1, log.lead
+                self.nodes[name] = node
                 with anyio.CancelScope() as self.scopes[name]:
-                    await self.campaign(name, lead)
+                    await self.campaign(name, node)
             await anyio.sleep(self.rng.uniform(0, 2))
 
-    async def campaign(self, name, lead):
+    async def campaign(self, name, node):
         while True:
             with suppress(NotLeaderError):
-                async with lead("reports") as token:
+                async with node.lead("reports") as token:
                     with self.granted(name, token):
                         await anyio.sleep(self.rng.choice([0.1, 1, 15]))
 
@@ -141,13 +136,9 @@ class World:
             await anyio.sleep(4)
             for _ in range(5):
                 await self.inject_fault()
-                if self.old:
-                    name = self.rng.choice(sorted(self.old))
-                    self.old.remove(name)
-                    self.scopes[name].cancel()
                 await anyio.sleep(self.rng.uniform(0, 3))
-            before = self.counts["lease grants"]
-            while self.counts["lease grants"] == before and not self.violations:  # noqa: ASYNC110
+            before = self.counts["grants"]
+            while self.counts["grants"] == before and not self.violations:  # noqa: ASYNC110
                 await anyio.sleep(1)  # liveness: the simulation fails at its time limit
             tasks.cancel_scope.cancel()
         return self

@@ -35,6 +35,20 @@ def test_every_node_can_lead_and_each_grant_has_a_higher_token():
     assert tokens == sorted(set(tokens))
 
 
+def test_nobody_leads_until_the_log_is_migrated(monkeypatch, caplog):
+    async def check(nodes, _):
+        with anyio.move_on_after(10):
+            async with nodes[0].lead("reports"):
+                pytest.fail("a leader of an earlier release could follow with a lower token")
+        assert "a is waiting to lead 'reports': the Raft log of Laminar 0.1.0" in caplog.text
+        monkeypatch.undo()
+        async with nodes[0].lead("reports"):
+            assert (await nodes[0].voters.status()).cluster_version == 2
+
+    monkeypatch.setattr("laminar.consensus.lifecycle.CLUSTER_VERSION", 1)
+    on_cluster(check)
+
+
 def test_witness_voters_do_not_block_a_job():
     async def check(nodes, _):
         claim = JobClaim(nodes[-1], "sums")
@@ -133,16 +147,6 @@ def holding_too_long(lease, duration_s, since, *rest):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(
-    ("target", "bug", "violation"),
-    [
-        ("metadata.election._LEASE_VERSION", 1, "overlap"),
-        ("metadata.client.holding", holding_too_long, "overlap"),
-        ("consensus.lifecycle.Lifecycle._common_version", lambda *_: 2, "token order"),
-    ],
-)
-def test_the_simulation_finds_a_planted_bug(monkeypatch, target, bug, violation):
-    monkeypatch.setattr(f"laminar.{target}", bug)
-    if "lifecycle" in target:
-        monkeypatch.setattr("laminar.consensus.lifecycle.Lifecycle._too_old", lambda *_: "")
-    assert any(violation in found for seed in range(30) for found in run_seed(seed).violations)
+def test_the_simulation_finds_a_planted_bug(monkeypatch):
+    monkeypatch.setattr("laminar.metadata.client.holding", holding_too_long)
+    assert any("overlap" in found for seed in range(30) for found in run_seed(seed).violations)
