@@ -16,6 +16,7 @@ from laminar.admin.node_interface import ServedNode
 from laminar.admin.routes import Routes
 from laminar.admin.watch_stream import Watchers
 from laminar.config import ADMIN_ADDR, AdminConfig
+from laminar.config.arguments import checks_arguments
 from laminar.config.secret_file import read_secret
 from laminar.errors import ClosedError, ConfigError
 from laminar.net.address import format_addr, parse_addr, reaches_beyond_loopback
@@ -131,6 +132,7 @@ class HttpServer:
         return server()
 
 
+@checks_arguments()
 class Admin(HttpServer):
     """The admin HTTP server of a node.
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
-from typing import Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 import pyarrow as pa
 
@@ -22,10 +22,9 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ClosedError
 from laminar.model import NodeId, node_id
 from laminar.node.config import NodeConfig
-from laminar.node.data_plane import PARTITIONER_REMEDY
 from laminar.node.node import Node
 from laminar.partition.partitioner import Partitioner
-from laminar.shuffle.exchange.exchange import Exchange
+from laminar.shuffle.exchange.exchange import PARTITIONER_REMEDY, Exchange
 from laminar.shuffle.keywords import OutputKeywords, ShuffleKeywords, WriteKeywords, takes_keywords
 from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
@@ -101,6 +100,14 @@ class BlockingNode:
             self._node, self._thread.is_open = None, False
             self._stack.__exit__(*error)
 
+    if not TYPE_CHECKING:  # a type checker goes on reporting the mistake
+
+        async def __aenter__(self) -> Self:
+            raise TypeError("laminar.connect is for a plain `with`: in async code, use Node")
+
+        async def __aexit__(self, *_: object) -> None:
+            """Python looks for this method before it calls ``__aenter__``."""
+
     @property
     def kv(self) -> BlockingKv:
         """The keys of all nodes."""
@@ -145,7 +152,7 @@ class BlockingNode:
         ``timeout_s`` limits the wait for each message, and is the default for the sending calls.
         """
         limit_s = checked_timeout(timeout_s)
-        inputs = None if inputs is None else _listed(inputs)
+        inputs = None if inputs is None else list(inputs)  # the user's iterator runs in this thread
         make = partial(self._source.exchange, name, partitioner, inputs=inputs, epoch=epoch)
         exchange = result_of(Call(self._thread, make, undo=Exchange.aclose))
         return BlockingExchange(self._thread, exchange, limit_s)
@@ -167,7 +174,7 @@ class BlockingNode:
         limit_s = checked_timeout(timeout_s)
         if isinstance(by := options.get("by"), Iterator):
             options["by"] = list(by)  # the user's iterator runs in the calling thread
-        make = partial(self._source.shuffle, name, nodes=_listed(nodes), epoch=epoch, **options)
+        make = partial(self._source.shuffle, name, nodes=list(nodes), epoch=epoch, **options)
         shuffle = result_of(Call(self._thread, make, undo=_close_unentered))
         return BlockingShuffle(self._thread, shuffle, limit_s)
 
@@ -277,8 +284,3 @@ def _loop_thread() -> LoopThread:
 
 async def _close_unentered(shuffle: PartitionedShuffle) -> None:
     await shuffle.__aexit__(None, None, None)
-
-
-def _listed(names: Iterable[str]) -> Sequence[str]:
-    """Run the user's iterator in the calling thread."""
-    return names if isinstance(names, str) else list(names)

@@ -14,6 +14,7 @@ from laminar.checkpoint.in_flight import exchanges_in, in_flight_into, read_rows
 from laminar.checkpoint.participant_driver import Commit, ParticipantDriver
 from laminar.checkpoint.records import Checkpoint, Generation
 from laminar.checkpoint.retention import chunk_prefix
+from laminar.config.arguments import checks_arguments
 from laminar.model import CheckpointId
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.partitioner import Partitioner
@@ -66,6 +67,7 @@ class JobEpoch:
         self._participant = participant
         participant.unclaimed = set() if checkpoint is None else exchanges_in(checkpoint.state)
 
+    @checks_arguments()
     def state(self, operator: str) -> StateParts:
         """Return the checkpointed state chunks of ``operator`` for :attr:`vnodes`."""
         saved = () if self._checkpoint is None else self._checkpoint.parts_of(operator, self.vnodes)
@@ -73,6 +75,7 @@ class JobEpoch:
         parts.held_by = self._hold
         return parts
 
+    @checks_arguments()
     def exchange(
         self,
         name: str,
@@ -140,6 +143,7 @@ class JobEpoch:
         to = f"{prefix}{self.nodes.index(self.node)}-{name.replace('/', '+')}"
         self._participant.save(checkpoint, operator, captured, to)
 
+    @checks_arguments()
     def sink(self, name: str, commit: Commit) -> Sink:
         """Open a sink that commits with the checkpoints. All nodes must open the same sinks.
 

@@ -26,13 +26,14 @@ from laminar.model import BarrierFlags, CheckpointBarrier, CheckpointId
 from laminar.shuffle.aligner import Aligned
 from laminar.shuffle.exchange.exchange import Exchange
 from laminar.state.snapshot import Captured, Json
+from laminar.support.async_only import AsyncOnly
 from laminar.wire.messages import Barrier, Data, Watermark
 
 COALESCED_BYTES: Final = 16 << 20
 """A batch of this size is not extended, however few its rows are."""
 
 
-class JobExchange:
+class JobExchange(AsyncOnly):
     """One operator's exchange in one epoch; created by :meth:`JobEpoch.exchange`.
 
     Iterate over it as over an :class:`~laminar.Exchange`. Save the state at each barrier before

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from math import inf
+from pathlib import Path
 from weakref import WeakValueDictionary
 
 import anyio
@@ -27,6 +28,7 @@ from laminar.checkpoint.records import Checkpoint, Finished, Generation
 from laminar.checkpoint.retention import clean
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.config import JobConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -40,6 +42,7 @@ from laminar.node.node import Node
 from laminar.state.keyed_state import KeyedState
 from laminar.state.row_log import RowLog
 from laminar.state.snapshot import Capturable, Json
+from laminar.storage.opening import open_store
 from laminar.storage.store import Store
 
 _log = logging.getLogger(__name__)
@@ -52,20 +55,21 @@ Work = Callable[[JobEpoch], Awaitable[None]]
 """The function that a node runs in each epoch."""
 
 
+@checks_arguments()
 class Job:
     """The part of the checkpointed job ``name`` that runs on ``node``.
 
     ::
 
-        await Job(node, "sums", nodes, store=store).run(work)
+        await Job(node, "sums", nodes, store="checkpoints/").run(work)
 
     ``nodes`` are the initial participants. By default they elect a coordinator, and the job runs
     while a majority is alive. A fixed ``coordinator`` need not participate; then only it needs
     ``nodes``, and one live participant is enough. ``nodes_min`` overrides either minimum. A node
     that starts later joins the running job if its own ``nodes`` name it and the others.
 
-    The checkpoint log is kept in ``store``, unless all nodes pass the same ``log``, such as a
-    :class:`~laminar.checkpoint.metadata_log.MetadataLog`.
+    The checkpoint log is kept in ``store``, a shared folder or a bucket's URI, unless all nodes
+    pass the same ``log``, such as a :class:`~laminar.checkpoint.metadata_log.MetadataLog`.
     """
 
     def __init__(
@@ -74,7 +78,7 @@ class Job:
         name: str,
         nodes: Iterable[str] = (),
         *,
-        store: Store,
+        store: str | Path | Store,
         coordinator: str | None = None,
         nodes_min: int | None = None,
         config: JobConfig | None = None,
@@ -86,6 +90,7 @@ class Job:
             raise ConfigError(f"the job {name!r} requires the ids of its nodes")
         if fixed is None and config is not None and not config.finishes:
             raise ConfigError(f"the job {name!r} has finishes=False: give it a fixed coordinator")
+        store = open_store(store)
         self.name = name
         self._node = node
         self._store = store
@@ -115,6 +120,7 @@ class Job:
 
     # -- public API ----------------------------------------------------------------------------
 
+    @checks_arguments()
     def set_nodes(self, nodes: Iterable[str]) -> None:
         """Rescale to ``nodes``: removals take effect at once, additions after a checkpoint.
 
@@ -136,6 +142,7 @@ class Job:
         driver = self._channel.coordinator_driver
         return 0 if driver is None else driver.core.epochs
 
+    @checks_arguments()
     async def run(self, work: Work | None) -> None:
         """Run until the job finishes; without ``work``, only coordinate.
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import signal
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -33,6 +34,9 @@ from laminar.support.redaction import without_secrets
 EXIT_USAGE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 
+_DASHBOARD_AT: Final = re.compile(r"(^| )--dashboard(=| [\w.:\[\]-]*:\d+( |$))")
+"""Python's ``dashboard="HOST:PORT"`` as a flag, which would take the address for an input."""
+
 _GROUPS: Final = {
     "batch jobs": (shuffle, map_options, sql),
     "streaming jobs": (run, checkpoints),
@@ -59,6 +63,8 @@ class _Parser(argparse.ArgumentParser):
         super().__init__(allow_abbrev=False, **options)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        if "--dashboard" in self._option_string_actions and _DASHBOARD_AT.search(" ".join(args)):
+            self.error("--dashboard takes no address: pass --dashboard-listen HOST:PORT")
         # argparse would leave unknown flags to the top parser, which lacks the command's flags.
         arguments, unknown = super().parse_known_args(args, namespace)
         for word in unknown:

@@ -10,6 +10,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.cluster.kv import VALUE_BYTES_MAX, KvEvent, check_key, check_value
 from laminar.cluster.kv_watcher import KvWatchers
+from laminar.config.arguments import checks_arguments
 from laminar.model import NodeId, node_id
 
 
@@ -35,6 +36,7 @@ class InMemoryKv:
         self._store = _Store()
 
     @classmethod
+    @checks_arguments()
     def cluster(cls, nodes: Iterable[str]) -> dict[str, Self]:
         """Return a handle for each of ``nodes``, all on one new store."""
         store = _Store()

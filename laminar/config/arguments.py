@@ -92,7 +92,7 @@ def _checked_call(
     def checked(name: str, value: object) -> object:
         remedy = f": {remedies[name]}" if name in remedies else ""
         if name not in parameters:
-            caller = function.__qualname__.removesuffix(".__init__")
+            caller = function.__qualname__.removesuffix(".__init__").rpartition(".")[2]
             advice = remedy or suggestion(name, parameters)
             raise ArgumentError(f"{caller}() got an unexpected keyword argument {name!r}{advice}")
         default = parameters[name].default
@@ -101,6 +101,8 @@ def _checked_call(
         if isinstance(value, str | float) and is_size(name):
             return parse_size(value, name)
         if not _fits(value, hint := _hint(function, name)):
+            if not remedy and isinstance(value, str | bytes) and _fits([value], hint):
+                remedy = ": put even a single value in a list or a tuple"
             raise ArgumentError(f"{name} must be {_describe(hint)}, got {_kind_of(value)}{remedy}")
         return value
 
@@ -171,9 +173,12 @@ def _is_of_kind(value: object, kind: Any) -> bool:
         return hasattr(value, "__float__") and not isinstance(value, str)  # NumPy's text has it
     if kind is str:
         return isinstance(value, str | os.PathLike)
+    if kind is Iterable:  # not text, whose items would be its letters
+        return isinstance(value, Iterable) and not isinstance(value, str | bytes)
     if getattr(kind, "_is_protocol", False):  # an object may lack the methods that go unused
         members = [name for name in vars(kind) if name[0] != "_" or name.startswith("__arrow")]
-        return any(hasattr(value, name) for name in members)
+        is_builtin = type(value).__module__ == "builtins"  # such as text, which has `split`
+        return not is_builtin and any(hasattr(value, name) for name in members)
     return isinstance(value, kind)
 
 
@@ -182,7 +187,9 @@ def _describe(hint: Any) -> str:
     for kind, item_hint in _alternatives(hint):
         if kind is not NoneType:
             each = "" if item_hint is object else f" (each {_describe(item_hint)})"
-            names.append(_KIND_NAMES.get(kind, f"a {kind.__name__}") + each)
+            is_arrow = kind.__name__.startswith(("Arrow", "SupportsArrow"))
+            name = "Arrow data" if is_arrow else _KIND_NAMES.get(kind, f"a {kind.__name__}")
+            names.append(name + each)
     return " or ".join(dict.fromkeys(names))
 
 

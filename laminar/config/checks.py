@@ -84,12 +84,6 @@ def expand_paths(config: DataclassInstance, *names: str) -> None:
             object.__setattr__(config, name, user_path(path))
 
 
-def check_boolean(config: DataclassInstance, name: str) -> None:
-    """Raise :class:`~laminar.errors.ConfigError` for a value like ``"false"``, which is true."""
-    if (value := getattr(config, name)) not in (True, False):
-        raise ConfigError(f"{name} must be True or False, got {value!r}")
-
-
 def check_order(config: DataclassInstance, *names: str) -> None:
     """Raise :class:`~laminar.errors.ConfigError` unless the limits grow in this order."""
     for smaller, larger in pairwise(names):

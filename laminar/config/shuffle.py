@@ -15,7 +15,6 @@ from laminar.config.checks import (
     Compression,
     Validation,
     WireCompression,
-    check_boolean,
     check_keys,
     check_order,
     check_positive,
@@ -74,7 +73,6 @@ class TlsConfig:
     TLS. A connection stays plain TLS if either side sets this to false."""
 
     def __post_init__(self) -> None:
-        check_boolean(self, "large_records")
         expand_paths(self, "certificate", "key", "ca")
 
 
@@ -229,7 +227,6 @@ class ShuffleConfig:
             )
         if self.validate not in (None, "full", "layout"):
             raise ConfigError(f"validate must be None, 'full' or 'layout', got {self.validate!r}")
-        check_boolean(self, "shorten_switch_interval")
         check_keys(self.keys)
 
     @property

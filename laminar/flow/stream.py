@@ -9,8 +9,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterable, Mapping, Sequence, Sized
 from dataclasses import dataclass, replace
-from datetime import timedelta
-from typing import Final, Literal, SupportsFloat, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, NoReturn
 
 import pyarrow as pa
 
@@ -20,19 +19,13 @@ from laminar.flow import steps
 from laminar.flow.change_order import is_in_order, order_warnings
 from laminar.flow.connectors.sinks import Sink, check_sink
 from laminar.flow.connectors.sources import Source
+from laminar.flow.durations import Duration, micros, positive_micros
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.operators.windows import check_timezone
 from laminar.flow.staging.sink import StagedSink
 from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Step
 from laminar.partition.partitioner import column_index, key_names
-from laminar.support.numpy_scalars import python_value
-
-Duration: TypeAlias = timedelta | float
-"""A number means seconds."""
-
-DURATION_MAX_S: Final = 10**12
-"""Longer durations, such as ``timedelta.max``, are capped so that sums of times fit 64 bits."""
 
 DEFAULT_NAME: Final = "job"
 """Distinct jobs may share this name, so the location of their stores tells them apart."""
@@ -103,7 +96,7 @@ class Stream:
         ahead of the wall clock do not advance it; setting this also resets a checkpointed
         watermark that is beyond the bound.
         """
-        idle_us = None if idle_timeout is None else _positive(idle_timeout, "idle_timeout")
+        idle_us = None if idle_timeout is None else positive_micros(idle_timeout, "idle_timeout")
         future_us = None if max_future is None else micros(max_future, "max_future")
         lateness_us = micros(lateness, "lateness")
         return self._timed(steps.EventTime(column, lateness_us, idle_us, future_us))
@@ -133,6 +126,11 @@ class Stream:
             keyed = replace(self, time=time).key_by(*changes.key)
             rows = keyed._fold(steps.Upsert(changes.version is not None), name and f"to {name}")
         return Job(Step(steps.Write(sink, name), (rows.step,)))
+
+    if not TYPE_CHECKING:  # a type checker goes on reporting the mistake
+
+        def __getattr__(self, name: str) -> NoReturn:
+            raise _no_such_step(self, name, KeyedStream, "call .key_by(column) first")
 
     def _timed(self, time: steps.EventTime) -> Stream:
         if steps.is_keyed(self.step):
@@ -202,7 +200,7 @@ class KeyedStream:
         _check_late(late)
         if {WINDOW, WINDOW_END} & set(self.columns):
             raise ConfigError("a session adds `window` and `window_end`: rename the key column")
-        session = steps.Session(self._time("a session"), _positive(gap, "gap"), late)
+        session = steps.Session(self._time("a session"), positive_micros(gap, "gap"), late)
         return replace(self, spans=session)
 
     def at_end(self) -> KeyedStream:
@@ -214,7 +212,9 @@ class KeyedStream:
 
         Expiry is exact. The memory is freed up to an eighth of ``duration`` later.
         """
-        return replace(self, expiry=steps.Ttl(self._time("a ttl"), _positive(duration, "duration")))
+        return replace(
+            self, expiry=steps.Ttl(self._time("a ttl"), positive_micros(duration, "duration"))
+        )
 
     @checks_arguments()
     def fold(
@@ -393,6 +393,11 @@ class KeyedStream:
         time = self.stream.time if times else None  # otherwise rows of any age can still match
         return Stream(Step(join, (self.stream.step, other.stream.step)), time)
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            raise _no_such_step(self, name, Stream, "call it before key_by, or after aggregate")
+
     def _time(self, feature: str) -> str:
         if self.stream.time is None:
             raise ConfigError(
@@ -483,16 +488,6 @@ def _warn_of_updates(method: str, stacklevel: int) -> None:
     )
 
 
-def micros(duration: Duration, what: str) -> int:
-    """A validated duration in microseconds; ``what`` names the argument in the error."""
-    given = python_value(duration)
-    seconds = given.total_seconds() if isinstance(given, timedelta) else given
-    if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) < float("inf"):
-        raise ConfigError(f"{what} must be a number of seconds or a timedelta, got {duration!r}")
-    return round(min(float(seconds), DURATION_MAX_S) * 1_000_000)
-
-
-def _positive(duration: Duration, what: str) -> int:
-    if value := micros(duration, what):
-        return value
-    raise ConfigError(f"{what} must be positive, got {duration!r}")
+def _no_such_step(stream: object, name: str, other_kind: type, remedy: str) -> AttributeError:
+    advice = f": {remedy}" if hasattr(other_kind, name) else ""
+    return AttributeError(f"a {type(stream).__name__} has no attribute {name!r}{advice}")

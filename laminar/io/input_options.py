@@ -6,7 +6,6 @@ Cheap to import, like every module that the driver needs.
 from __future__ import annotations
 
 import codecs
-import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, get_args
@@ -54,11 +53,8 @@ class CsvOptions:
     """How to read dates like ``05/01/2026``."""
 
     def __post_init__(self) -> None:
-        nulls: object = self.nulls
-        # Stores and manifests of earlier releases record these forms, so they keep their meaning.
-        if (isinstance(nulls, str) and len(nulls) > 1) or (isinstance(nulls, Mapping) and nulls):
-            message = "CsvOptions(nulls=%r) means the markers %s in all columns: pass a tuple"
-            logging.getLogger(__name__).warning(message, nulls, tuple(nulls))
+        if isinstance(self.nulls, Mapping):  # as for pandas; its keys would be the markers
+            raise ConfigError("nulls must be a list (each text), which applies to all columns")
         delimiter = self.delimiter
         if delimiter is not None and not (len(delimiter) == 1 and delimiter.isascii()):
             raise ConfigError(
@@ -123,8 +119,6 @@ class InputOptions:
     """Skip malformed CSV and JSON rows, and list them at this path or URI."""
 
     def __post_init__(self) -> None:
-        if not isinstance(self.csv, CsvOptions):
-            raise ConfigError(f"csv must be a laminar.CsvOptions, got {self.csv!r}")
         if self.bad_rows == "":
             raise ConfigError(f"{spell('--bad-rows')} requires a path")
         check_not_collapsed(self.bad_rows or "", spell("--bad-rows"))

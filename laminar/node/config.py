@@ -111,11 +111,6 @@ class NodeConfig:
         expand_paths(self, "keys_file", "state_file", "replica_folder")
         if not self.dead_kept_s > 0:
             raise ConfigError(f"dead_kept_s must be positive, got {self.dead_kept_s!r}")
-        seeds: object = self.seeds
-        if isinstance(seeds, str):
-            raise ConfigError(
-                "seeds must be a tuple of addresses, even for one address: ('host:port',)"
-            )
         self._check_voters()
         if len(listen_addrs(self.listen)) > 1 and self.advertise is not None:
             raise ConfigError(
@@ -152,8 +147,7 @@ class NodeConfig:
             raise ConfigError("set either `keys_file` or `shuffle.keys`, not both")
 
     def _check_voters(self) -> None:
-        voters: object = self.voters
-        if isinstance(voters, str) or len(set(self.voters)) < len(self.voters):
+        if len(set(self.voters)) < len(self.voters):
             raise ConfigError(f"voters must be a tuple of distinct nodes, got {self.voters!r}")
         for voter in self.voters:
             node_id(voter)

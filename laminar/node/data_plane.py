@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
-from typing import Final, TypeVar, Unpack
+from typing import TypeVar, Unpack
 
 import pyarrow as pa
 
@@ -13,7 +13,7 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.partition.partitioner import Partitioner
-from laminar.shuffle.exchange.exchange import Exchange
+from laminar.shuffle.exchange.exchange import PARTITIONER_REMEDY, Exchange
 from laminar.shuffle.keywords import OutputKeywords, ShuffleKeywords, WriteKeywords, takes_keywords
 from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
@@ -25,15 +25,12 @@ from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.stored.client import with_credentials
 from laminar.storage.store_paths import StorePath
+from laminar.support.async_only import AsyncOnly
 
 _T = TypeVar("_T")
 
-PARTITIONER_REMEDY: Final = (
-    'to partition by key columns, pass laminar.HashPartitioner(["k"], nodes)'
-)
 
-
-class DataPlane:
+class DataPlane(AsyncOnly):
     """The base of :class:`~laminar.Node` that moves rows; the node opens its parts."""
 
     def __init__(self, node: NodeId) -> None:

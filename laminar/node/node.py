@@ -109,7 +109,7 @@ class Node(DataPlane):
         self._dead_members = DeadMembers(config.dead_kept_s)
         self._stack = AsyncExitStack()
         self._tasks_stack = AsyncExitStack()
-        self._block = anyio.CancelScope()
+        self._block: anyio.CancelScope
         self._error: LaminarError | None = None
         self._began = 0.0
 
@@ -123,6 +123,7 @@ class Node(DataPlane):
         """
         if self._membership is not None:
             raise ClosedError("a Node can be entered only once")
+        self._block = anyio.CancelScope()  # only now, because it needs an event loop
         wall_ns = time.time_ns()
         incarnation = (
             Incarnation(wall_ns) if self._state_file is None else self._state_file.begin(wall_ns)
@@ -330,6 +331,7 @@ class Node(DataPlane):
         """Stream the current members, then each membership change."""
         return self._require(self._membership).watch_members()
 
+    @checks_arguments()
     async def ready(self, min_members: int = 1) -> list[NodeId]:
         """Wait until ``min_members`` nodes, this one included, are alive and reachable.
 
@@ -346,6 +348,7 @@ class Node(DataPlane):
         """Describe the gossip and control links that fail now, each with a remedy."""
         return self._require(self._links).failures()
 
+    @checks_arguments()
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """Run a block on one node at a time.
 

@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.partition.batch_split import split_by_rank
 from laminar.partition.buckets import (
@@ -36,6 +37,7 @@ _KEY_CHECKS: Final = {
 }
 
 
+@checks_arguments()
 class HashPartitioner:
     """Sends rows with equal keys to the same node.
 

@@ -9,12 +9,14 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.model import node_id
 from laminar.partition.batch_split import split_by_node
 from laminar.partition.partitioner import Parts, checked_nodes
 
 
+@checks_arguments()
 class RoundRobinPartitioner:
     """Distributes rows, or whole batches, over ``nodes`` round-robin.
 
@@ -57,6 +59,7 @@ class RoundRobinPartitioner:
         return (np.arange(batch.num_rows) + first) % count
 
 
+@checks_arguments()
 class BroadcastPartitioner:
     """Sends every row to each of ``nodes``, encoded once for all of them."""
 
@@ -71,6 +74,7 @@ class BroadcastPartitioner:
         return [(index, batch) for index in range(len(self.nodes))] if batch.num_rows else []
 
 
+@checks_arguments()
 class SinglePartitioner:
     """Sends all rows to one node."""
 
@@ -85,6 +89,7 @@ class SinglePartitioner:
         return [(0, batch)] if batch.num_rows else []
 
 
+@checks_arguments()
 class CustomPartitioner:
     """Sends each row to the node that ``function`` selects.
 

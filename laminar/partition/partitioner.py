@@ -39,8 +39,6 @@ class Partitioner(Protocol):
 
 def checked_nodes(nodes: Sequence[str]) -> tuple[NodeId, ...]:
     """``nodes`` as ids; raises :class:`ConfigError` if empty or if it has duplicates."""
-    if isinstance(nodes, str):
-        raise ConfigError(f"nodes must be a list of ids; write [{nodes!r}]")
     ids = tuple(map(node_id, nodes))
     check_counts(1, ids)
     return ids
@@ -48,8 +46,6 @@ def checked_nodes(nodes: Sequence[str]) -> tuple[NodeId, ...]:
 
 def key_names(columns: Sequence[str]) -> tuple[str, ...]:
     """``columns`` as a key; raises :class:`ConfigError` if empty or if it has duplicates."""
-    if isinstance(columns, str):
-        raise ConfigError(f"columns must be a list of names; write [{columns!r}]")
     names = tuple(columns)
     if not names:
         raise ConfigError("a partitioner needs at least one key column")

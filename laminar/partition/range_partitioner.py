@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.model import NodeId
 from laminar.partition.batch_split import split_by_node
@@ -27,6 +28,7 @@ _ORDERS: Final = ("ascending", "descending")
 _PLACES: Final = ("at_start", "at_end")
 
 
+@checks_arguments()
 class RangePartitioner:
     """Sends rows to nodes by ranges of their key: node *i* has keys below those of node *i* + 1.
 
@@ -68,6 +70,7 @@ class RangePartitioner:
         self._bound_prefixes = self._prefixes(self._bounds[0])
 
     @classmethod
+    @checks_arguments()
     def from_sample(
         cls,
         batches: Iterable[pa.RecordBatch | pa.Table],
@@ -154,6 +157,7 @@ class RangePartitioner:
         return places[:count], places[count:]
 
 
+@checks_arguments()
 def range_boundaries(
     sample: object,
     by: str | Sequence[str] | Mapping[str, Order],

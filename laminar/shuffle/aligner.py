@@ -36,6 +36,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeAlias, TypeVar
 
 from laminar.config import ABORTED_CHECKPOINTS_MAX
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.model import CheckpointId, NodeId, node_id
 from laminar.shuffle.statistics import AlignmentStatistics
@@ -106,6 +107,7 @@ class _Input(Generic[Item]):
         self.leaving = last
 
 
+@checks_arguments()
 class BarrierAligner(Generic[Item]):
     """Aligns checkpoint barriers and watermarks across inputs, without I/O.
 

@@ -16,6 +16,7 @@ from anyio.abc import TaskGroup
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -39,6 +40,7 @@ from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
+from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import sleep_awake
@@ -55,7 +57,8 @@ LARGE_READS_MAX = 32
 _NOT_OPEN = "this ShuffleReceiver is not open; use it inside its `async with` block"
 
 
-class ShuffleReceiver:
+@checks_arguments()
+class ShuffleReceiver(AsyncOnly):
     """Accepts connections and delivers each peer's messages, tagged with its id.
 
     Created by :meth:`bind`; an async context manager. :meth:`recv` delivers the channels that were
@@ -107,6 +110,7 @@ class ShuffleReceiver:
         self._stack = AsyncExitStack()
 
     @classmethod
+    @checks_arguments()
     def bind(
         cls,
         local_id: str,

@@ -19,6 +19,7 @@ from anyio.abc import TaskGroup
 from laminar.arrow.codec import copied, single_batch
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     Backpressure,
     ChannelClosedError,
@@ -47,6 +48,7 @@ from laminar.shuffle.outbound.link_statistics import statistics_of
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
+from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import TimeSlice
@@ -63,7 +65,8 @@ JOINED_MAX = 1000
 """Maximum consecutive small batches coalesced without reading the clock: about a millisecond."""
 
 
-class ShuffleSender:
+@checks_arguments()
+class ShuffleSender(AsyncOnly):
     """Sends batches, barriers and watermarks to peers, over one lazy connection to each.
 
     Use it as an async context manager. Exiting waits until the peers have received all data, up to
@@ -153,6 +156,7 @@ class ShuffleSender:
 
     # -- sending -------------------------------------------------------------------------
 
+    @checks_arguments()
     def register_peer(self, peer: str, addr: str) -> None:
         """Register, or replace, the address (``host:port``) of ``peer``."""
         parse_addr(addr)
@@ -282,6 +286,7 @@ class ShuffleSender:
         for link in self._links.values():
             link.session.supersede(exchange, epoch)
 
+    @checks_arguments()
     async def fan_out_barrier(self, peers: Iterable[str], barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` on every open channel to each of ``peers``, behind their data.
 

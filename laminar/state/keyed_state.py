@@ -23,6 +23,7 @@ from laminar.arrow.codec import ArrowData, single_batch
 from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.nested_types import any_type
 from laminar.arrow.pandas_index import without_undeclared_index
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, SchemaError
 from laminar.partition.gather import decoded, gather
 from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
@@ -75,6 +76,7 @@ class _Found(NamedTuple):
     slots: Slots
 
 
+@checks_arguments()
 class KeyedState:
     """An in-memory table with one row per key of the columns ``by``.
 

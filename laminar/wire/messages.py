@@ -20,6 +20,7 @@ import pyarrow as pa
 from msgspec import Meta, Struct
 
 from laminar.config import KEYS_MAX
+from laminar.errors import ArgumentError
 from laminar.model import NODE_ID_LENGTH_MAX, BarrierFlags, CheckpointBarrier, Incarnation, NodeId
 from laminar.security.keyring import KEY_ID_BYTES
 
@@ -63,6 +64,13 @@ class Watermark:
 
     timestamp: int
     channel: str = DEFAULT_CHANNEL
+
+    def __post_init__(self) -> None:
+        if not hasattr(self.timestamp, "__index__"):
+            raise ArgumentError(
+                "a watermark's timestamp must be a whole number, such as microseconds since 1970, "
+                f"got {type(self.timestamp).__name__}"
+            )
 
 
 class Idle(Watermark):

@@ -14,10 +14,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import laminar
-from laminar import CsvOptions
+from laminar import CsvOptions, flow
 from laminar.batch.request.options import CallOptions, option_group
 from laminar.errors import ConfigError
-from laminar.flow.stream import micros
+from laminar.flow.durations import micros
 from laminar.query.parameter_values import to_scalar
 from laminar.query.script import Session
 
@@ -101,30 +101,6 @@ def shuffled(path, **options):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "nulls",
-    [(np.bytes_(b"NA"),), [b"NA", "-", b"\xff"], (bytearray(b"NA"),)],
-    ids=["numpy", "bytes", "bytearray"],
-)
-def test_each_job_reads_the_null_markers_that_it_was_given(nulls, letters):
-    csv, expected = CsvOptions(nulls=nulls), {"k": [1, 2, 3], "v": [None, "N", "A"]}
-    assert shuffled(letters, csv=csv) == expected
-    assert queried(letters, csv=csv) == expected
-
-
-@pytest.mark.parametrize(("nulls", "meaning"), [("NA", ("N", "A")), ({"v": "NA"}, ("v",))])
-def test_the_forms_that_pandas_takes_for_markers_log_their_meaning(nulls, meaning, caplog):
-    assert CsvOptions(nulls=nulls).nulls == nulls  # a stream's store records the value
-    assert f"means the markers {meaning} in all columns" in caplog.text
-
-
-@pytest.mark.slow
-def test_a_marker_need_not_be_text(letters):
-    letters.write_bytes(b"k,v\n1,5\n2,\x96\n")
-    assert queried(letters, csv=CsvOptions(nulls=(b"\x96",)))["v"] == [5, None]
-
-
-@pytest.mark.slow
 def test_a_filter_finds_nanoseconds_as_the_warning_advises():
     times = pd.to_datetime([1000, 1001, 1002], unit="ns")
     rows = pa.table({"k": [0, 1, 2], "at": times})
@@ -147,21 +123,19 @@ def test_a_shuffle_keeps_the_trailing_nul_of_a_marker(letters):
     assert shuffled(letters, csv=csv)["v"] == ["NA", "N", "A"]
 
 
-@pytest.mark.slow
-def test_a_flag_of_a_shuffle_may_be_any_truth_value(letters):
-    found = shuffled(letters, append=None, overwrite="yes", union_by_name=[], split_hot_keys=None)
-    assert found["k"] == [1, 2, 3]
+@pytest.mark.parametrize("nulls", ["NA", {"v": "NA"}, (b"NA",), (-999,)])
+def test_null_markers_must_be_a_list_of_texts(nulls):
+    with pytest.raises(ConfigError, match=r"nulls must be a list \(each text\)"):
+        CsvOptions(nulls=nulls)
 
 
 @pytest.mark.slow
-def test_names_and_filters_may_be_numpy_bytes(letters):
-    csv = CsvOptions(names=("k", np.bytes_(b"letter")), skip_lines=1)
-    found = shuffled(letters, csv=csv, where=np.bytes_(b"k > 1"), save_every_s=np.longdouble(1))
-    assert found == {"k": [2, 3], "letter": ["N", "A"]}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("marker", [-999, np.int64(-999)], ids=["int", "numpy"])
-def test_a_shuffle_names_an_option_that_its_workers_cannot_decode(marker, letters):
-    with pytest.raises(ConfigError, match=r"Expected `str`, got `int`.*csv\.nulls"):
-        shuffled(letters, csv=CsvOptions(nulls=(marker,)))
+@pytest.mark.parametrize("source", [flow.files, flow.folder])
+def test_a_stream_that_recorded_its_markers_as_text_resumes(source, letters, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("job")
+    as_released = CsvOptions()
+    object.__setattr__(as_released, "nulls", "NA")
+    for csv in (as_released, CsvOptions(nulls=("N", "A"))):
+        job = flow.read(source(letters.parent, csv=csv)).write(flow.parquet(folder / "out"))
+        flow.run(job, store=folder / "state", workers=1, available_now=True)
+    assert pq.read_table(folder / "out").sort_by("k")["v"].to_pylist() == ["NA", None, None]

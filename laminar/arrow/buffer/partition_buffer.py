@@ -48,6 +48,7 @@ from laminar.arrow.fixed_schema import FixedSchema
 from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.pruning import DistinctDictionaries
 from laminar.arrow.readers import reader_of
+from laminar.config.arguments import checks_arguments
 from laminar.config.sizes import size_bytes
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
@@ -91,6 +92,7 @@ def check_no_spill_dir(spill_dir: SpillFolders) -> None:
         raise ConfigError("memory_limit is a BufferPool: pass spill_dir to the pool instead")
 
 
+@checks_arguments()
 class BufferPool:
     """A memory budget and spill folders, shared by any number of partition buffers.
 

@@ -7,7 +7,6 @@ Workers read only files. Any other data, such as a table in memory or a Ray Data
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
@@ -67,16 +66,10 @@ def input_names(data: Data, argument: str = "data") -> tuple[str, ...]:
         raise ArgumentError(f"{usage}: collect it first")
     paths = []
     for name in names:
-        is_path = isinstance(name, str | bytes | os.PathLike)
-        if not is_path or (isinstance(data, Mapping) and _is_column_name(name)):
+        if isinstance(data, Mapping) or not isinstance(name, str | os.PathLike):
             raise ArgumentError(f"{usage}: {DATA_REMEDY}")
         paths.append(os.path.expanduser(name))
     return tuple(paths)
-
-
-def _is_column_name(key: object) -> bool:
-    """Whether the key of a mapping names no input. A mapping by path is a collection of paths."""
-    return isinstance(key, str) and not (re.search(r"[/:*?\[]", key) or os.path.exists(key))
 
 
 def checked_data(inputs: object) -> dict[str, Data]:

@@ -20,6 +20,7 @@ from laminar.cluster.gossip.message_builder import Outgoing
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.kv import KvEvent
 from laminar.config import DatagramConfig, GossipConfig
+from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     ClosedError,
     ConfigError,
@@ -34,6 +35,7 @@ from laminar.net.tasks import closed_on_error, leave
 from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer, SealStatistics
 from laminar.security.keyring import Keyring
+from laminar.support.async_only import AsyncOnly
 from laminar.support.time_slice import thread_clock
 from laminar.support.watching import Watchers
 
@@ -41,7 +43,8 @@ LOOKUPS_MAX = 4
 """Maximum number of concurrent DNS lookups."""
 
 
-class GossipAgent:
+@checks_arguments()
+class GossipAgent(AsyncOnly):
     """Runs the gossip protocol for one node, over UDP.
 
     ::

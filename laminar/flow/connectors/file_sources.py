@@ -168,6 +168,4 @@ def _absolute(given: str | os.PathLike[str]) -> str:
 
 
 def _names(columns: Sequence[str] | None) -> tuple[str, ...] | None:
-    if isinstance(columns, str):
-        raise ConfigError(f"columns must be a list of names; write [{columns!r}]")
     return None if columns is None else tuple(columns)

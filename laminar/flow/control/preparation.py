@@ -186,6 +186,7 @@ def _inspect_sources(
     plan: Plan, known: Mapping[str, Json], outputs: Mapping[str, Outputs]
 ) -> dict[str, Json]:
     """Plan the sources. Returns what each source planned on its first run."""
+    known = {name: _migrate_null_markers(facts) for name, facts in known.items()}
     inputs = dict(known)
     for reading in plan.sources:
         # Only the plans of 0.1 are not shared.
@@ -205,6 +206,13 @@ def _inspect_sources(
             inputs[reading.name] = _redacted(known[reading.name])  # earlier releases did not
             _compare_inputs(inputs[reading.name], _redacted(facts))
     return inputs
+
+
+def _migrate_null_markers(facts: Json) -> Json:
+    """Releases up to 0.7.0 also recorded a text or a mapping, whose items were the markers."""
+    if isinstance(facts, dict) and (markers := facts.get("option csv.nulls")):
+        return facts | {"option csv.nulls": list(markers)}
+    return facts
 
 
 def _inspect_sinks(

@@ -231,7 +231,7 @@ def sink(
     settings: Mapping[str, Any] | None = None,
     format: Format | None = None,  # noqa: A002 - the usual name
     key: str | None = None,
-    headers: Sequence[str] = (),
+    headers: str | Sequence[str] = (),
     partitioner: Literal["crc32", "murmur2"] | None = None,
     commit_topic: str | None = None,
     outage_timeout_s: float | None = None,

@@ -170,7 +170,7 @@ def source(
     settings: Mapping[str, Any] | None = None,
     start: Start = "earliest",
     format: Format | None = None,  # noqa: A002 - the usual name
-    metadata: Sequence[str] = (),
+    metadata: str | Sequence[str] = (),
     dead_letters: Sink | None = None,
     group: str | UUID | None = None,
     on_data_loss: Literal["fail", "warn"] | None = None,

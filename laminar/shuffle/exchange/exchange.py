@@ -7,12 +7,13 @@ from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
-from typing import Self
+from typing import Final, Self
 
 import anyio
 import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData
+from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -40,12 +41,16 @@ from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
+from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.channel_name import channel_of
 from laminar.wire.messages import Barrier, Idle, Watermark
 
+PARTITIONER_REMEDY: Final = 'to partition by key columns, pass HashPartitioner(["k"], nodes)'
 
-class Exchange:
+
+@checks_arguments(partitioner=PARTITIONER_REMEDY)
+class Exchange(AsyncOnly):
     """Repartitions the batches of one operator over ``partitioner.nodes``.
 
     Every node creates one with the same ``name`` and ``epoch``; a node's sender and receiver share

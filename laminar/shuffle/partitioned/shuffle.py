@@ -43,6 +43,7 @@ from laminar.shuffle.keywords import PartitionKeywords
 from laminar.shuffle.offload import advance, clean_up, in_thread, offload
 from laminar.shuffle.partitioned.bounded_input import BoundedInput, Rows
 from laminar.shuffle.retained.options import WriteOptions
+from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.wire.messages import Data, End
 
@@ -52,7 +53,7 @@ STEP_BYTES: Final = 4 << 20
 """Received rows are handed to the buffer's thread in steps of about this size."""
 
 
-class PartitionedShuffle:
+class PartitionedShuffle(AsyncOnly):
     """This node's part of a partitioned shuffle; created by :meth:`laminar.Node.shuffle`.
 
     In its ``async with`` block: :meth:`insert` rows, :meth:`finish`, then iterate over

@@ -22,13 +22,14 @@ from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.parts import Delivery
 from laminar.shuffle.retained.reads import Read
+from laminar.support.async_only import AsyncOnly
 from laminar.support.time_slice import TimeSlice
 
 JOINED_BYTES_MAX: Final = 128 << 10
 """Batches below this size are concatenated, because consumers have a fixed cost per batch."""
 
 
-class ShuffleReader:
+class ShuffleReader(AsyncOnly):
     """An async iterator of record batches; created by :meth:`laminar.Node.read_shuffle`.
 
     The reader yields every row or raises :class:`~laminar.errors.OutputLostError`, which it then
