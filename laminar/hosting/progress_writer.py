@@ -4,43 +4,23 @@ from __future__ import annotations
 
 import math
 import os
-import shutil
 import sys
 from collections.abc import Callable, Sequence
-from typing import Final, TextIO
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING, Final, TextIO
+from weakref import WeakSet
+
+if TYPE_CHECKING:
+    from laminar.hosting.live_lines import LiveLines
 
 REDRAW_INTERVAL_S: Final = 0.1
-WIDTH_MIN: Final = 20
 
-_on_screen: Final[WeakKeyDictionary[ProgressWriter, TextIO]] = WeakKeyDictionary()
+_on_screen: Final[WeakSet[ProgressWriter]] = WeakSet()
 """The writers whose next redraw would erase a line that is written to their stream directly."""
 
 
-class Redrawn:
-    """A block of terminal lines that is redrawn in place."""
-
-    def __init__(self, stream: TextIO) -> None:
-        self.lines: Sequence[str] = ()
-        """What is on the screen."""
-        self._stream = stream
-
-    def draw(self, lines: Sequence[str], above: str = "") -> None:
-        """Replace the previous lines with these, truncated to the terminal's height.
-
-        The text ``above`` them stays on the screen.
-        """
-        lines = lines[: max(1, shutil.get_terminal_size().lines - 1)]
-        erase = f"\x1b[{len(self.lines)}F\x1b[0J" if self.lines else ""
-        self._stream.write(erase + above + "".join(f"\x1b[2K{text}\n" for text in lines))
-        self._stream.flush()
-        self.lines = lines
-
-
-def fitted(lines: Sequence[str], width: int) -> list[str]:
-    """Truncate lines to ``width`` terminal columns."""
-    most = max(WIDTH_MIN, width - 1)
-    return [text if len(text) <= most else text[: most - 1] + "…" for text in lines]
+def can_redraw(stream: TextIO) -> bool:
+    """Whether ``stream`` is a terminal that can move its cursor."""
+    return stream.isatty() and os.environ.get("TERM", "dumb") not in ("dumb", "unknown")
 
 
 class ProgressWriter:
@@ -48,13 +28,12 @@ class ProgressWriter:
 
     def __init__(self, stream: TextIO, log_interval_s: float) -> None:
         """``log_interval_s`` is the time between lines when ``stream`` is not a terminal."""
-        self.redraws = stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
-        self._screen = Redrawn(stream)
+        self.redraws = can_redraw(stream)
+        self._stream = stream
+        self._live: LiveLines | None = None
         self._interval_s = REDRAW_INTERVAL_S if self.redraws else log_interval_s
         self._due_s = 0.0 if self.redraws else log_interval_s
         self._failed = False
-        if self.redraws:
-            _on_screen[self] = stream
 
     def show(
         self, seconds: float, render: Callable[[], Sequence[str]], *, force: bool = False
@@ -63,24 +42,42 @@ class ProgressWriter:
         if seconds < self._due_s and not force:
             return
         self._due_s = seconds + self._interval_s
+        lines = render()
         if self.redraws:
-            self._draw(fitted(render(), shutil.get_terminal_size().columns))
+            self._attempt(lambda: self._draw(lines))
         else:
-            self.event("\n".join(render()))
+            self.event("\n".join(lines))
 
     def event(self, text: str) -> None:
         """Write a line that stays."""
-        self._draw(self._screen.lines, f"{text}\n")
+        self._attempt(lambda: self._write(text))
 
     def close(self) -> None:
         """Erase the progress from a terminal."""
-        if self._screen.lines:
-            self._draw(())
+        _on_screen.discard(self)
+        live, self._live = self._live, None
+        if live is not None:
+            self._attempt(live.erase)
 
-    def _draw(self, lines: Sequence[str], above: str = "") -> None:
+    def _draw(self, lines: Sequence[str]) -> None:
+        if self._live is None:
+            from laminar.hosting.live_lines import LiveLines
+
+            self._live = LiveLines(self._stream)
+            _on_screen.add(self)
+        self._live.draw(lines)
+
+    def _write(self, text: str) -> None:
+        if (live := self._live) is not None:
+            live.write_above(text)
+        else:
+            self._stream.write(f"{text}\n")
+            self._stream.flush()
+
+    def _attempt(self, write: Callable[[], None]) -> None:
         try:
             if not self._failed:
-                self._screen.draw(lines, above)
+                write()
         except (OSError, ValueError):  # full, or closed
             self._failed, self._due_s = True, math.inf
 
@@ -88,7 +85,5 @@ class ProgressWriter:
 def write_above_progress(text: str) -> None:
     """Write a line to standard error, above any progress that is displayed there."""
     if sys.stderr is not None:
-        visible = (
-            writer for writer, to in _on_screen.items() if to is sys.stderr and writer._screen.lines
-        )
+        visible = (writer for writer in _on_screen if writer._stream is sys.stderr)
         (next(visible, None) or ProgressWriter(sys.stderr, math.inf)).event(text)

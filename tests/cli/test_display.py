@@ -5,6 +5,7 @@ import pytest
 
 from laminar.batch.summary import Snapshot, WorkerProgress
 from laminar.cli.display import WORKER_LINES_MAX, StreamDisplay, line, render, share
+from tests.terminal import Terminal, visible_lines
 
 
 def progress(rows=500, state="reading"):
@@ -22,11 +23,6 @@ def snapshot(workers=TWO, phase="shuffling", rows_total=1000, seconds=2.0, silen
     return Snapshot(
         phase, seconds, rows_total, 10_000, 3, tuple(workers), (1,) * count, tuple(silent_s)
     )
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
 
 
 def test_the_bar_shows_rows_bytes_rate_and_workers():
@@ -69,7 +65,7 @@ def test_a_terminal_shows_the_bar_and_erases_it(monkeypatch):
     display.show(snapshot())
     display.close()
     assert "█" in stream.getvalue()
-    assert stream.getvalue().endswith("\x1b[3F\x1b[0J")
+    assert visible_lines(stream.getvalue()) == []
 
 
 @pytest.mark.parametrize("term", ["dumb", "xterm"])

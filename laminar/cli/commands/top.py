@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
-import shutil
 import sys
 import textwrap
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import closing
 from typing import Any, Final
 
 import msgspec
@@ -17,29 +17,28 @@ from laminar.cli.admin_request import admin_request
 from laminar.cli.display import bar
 from laminar.cli.text import printable, table
 from laminar.errors import ProtocolError
-from laminar.hosting.progress_writer import Redrawn, fitted
+from laminar.hosting.progress_writer import can_redraw
 from laminar.support.units import count, duration, plural, rate, size
 
 STEPS: Final = "▁▂▃▄▅▆▇█"
 STEPS_MAX: Final = 32
 WAITS_MAX: Final = 8
-
-WIDTH: Final = 120
-"""The line width when the output is not a terminal."""
 TITLE_MAX: Final = 40
 
 
 def run(arguments: argparse.Namespace) -> int:
     """Show the dashboard; returns the exit code."""
-    show = _follow if sys.stdout.isatty() and not arguments.json else _show
+    show = _follow if can_redraw(sys.stdout) and not arguments.json else _show
     return admin_request(arguments, show)
 
 
 async def _follow(_: argparse.Namespace, client: AdminClient) -> None:
-    place = Redrawn(sys.stdout)
+    from laminar.hosting.live_lines import LiveLines
+
     async with client.watch("/events") as events:
-        async for overview in _overviews(events):
-            place.draw(render(overview, shutil.get_terminal_size().columns))
+        with closing(LiveLines(sys.stdout)) as screen:
+            async for overview in _overviews(events):
+                screen.draw(render(overview))
 
 
 async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
@@ -55,7 +54,7 @@ async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
     if arguments.json:
         print(msgspec.json.encode(found).decode(), flush=True)
     else:
-        print("\n".join(render(found, WIDTH)), flush=True)
+        print("\n".join(render(found)), flush=True)
 
 
 async def _overviews(events: AsyncIterator[Any]) -> AsyncIterator[Overview]:
@@ -67,8 +66,8 @@ async def _overviews(events: AsyncIterator[Any]) -> AsyncIterator[Overview]:
             raise ProtocolError("admin", reason) from error
 
 
-def render(overview: Overview, width: int) -> list[str]:
-    """Render the overview as lines of at most ``width`` columns."""
+def render(overview: Overview) -> list[str]:
+    """The lines that show the overview."""
     head = overview.headline
     title = textwrap.shorten(head.title, TITLE_MAX, placeholder=" …") if head.is_job else head.title
     state = f"{title}  {head.state}  {duration(head.seconds)}  {head.subtitle}"
@@ -87,7 +86,7 @@ def render(overview: Overview, width: int) -> list[str]:
         lines.append(f"and {count(overview.workers_hidden)} more")
     if overview.waits:
         lines += ["", *table([_wait(wait) for wait in overview.waits[:WAITS_MAX]])]
-    return fitted([printable(text) for text in lines], width)
+    return [printable(text) for text in lines]
 
 
 def _progress(head: Headline) -> list[str]:

@@ -18,6 +18,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.cli.main import main
+from tests.terminal import visible_lines
 
 ROWS = 3_000
 
@@ -133,7 +134,7 @@ def test_a_terminal_shows_a_progress_bar(source, tmp_path):
     assert process.returncode == 0
     assert "░".encode() in output
     assert b"worker 0" in output
-    assert output.endswith(b"\x1b[0J")
+    assert visible_lines(output.decode()) == []
     assert out.startswith(b"3,000 rows")
 
 

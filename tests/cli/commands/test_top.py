@@ -22,6 +22,7 @@ from laminar.batch.report.activity import run_activity
 from laminar.cli.commands.top import STEPS_MAX, render, steps
 from tests.admin.fake_run import Run, served
 from tests.batch.report.test_activity import CALL, NOW, SPEC
+from tests.terminal import visible_lines
 from tests.wiring import limited
 
 ROWS = 2_000_000
@@ -82,8 +83,9 @@ async def test_on_a_terminal_top_redraws_until_the_run_ends(monkeypatch):
             assert await top.wait() == 0
     os.close(ours)
     assert b"shuffling" in shown
-    assert b"finished" in shown
-    assert b"F\x1b[0J" in shown  # in the same place
+    screen = "\n".join(visible_lines(shown.decode()))
+    assert screen.count(Run.EVIL) == 1  # in the same place
+    assert "finished" in screen
 
 
 def last_event(url):
@@ -151,7 +153,7 @@ def overview():
 
 
 def test_the_terminal_view_has_the_content_of_the_dashboard():
-    text = " ".join(" ".join(render(overview(), 120)).split())
+    text = " ".join(" ".join(render(overview())).split())
     for part in (
         "shuffle by id shuffling 10.0 s a, b → out",
         "60% ██████████████░░░░░░░░░░ read about 15.0 s left",
@@ -165,15 +167,10 @@ def test_the_terminal_view_has_the_content_of_the_dashboard():
         assert part in text
 
 
-@pytest.mark.parametrize("width", [10, 40, 80])
-def test_no_line_is_wider_than_the_terminal(width):
-    assert all(len(text) <= max(20, width - 1) for text in render(overview(), width))
-
-
 def test_control_characters_in_a_title_are_escaped():
     found = overview()
     found = replace(found, headline=replace(found.headline, title="\x1b[2J"))
-    assert "\x1b" not in "".join(render(found, 80))
+    assert "\x1b" not in "".join(render(found))
 
 
 def test_a_sparkline_has_a_bounded_width_and_keeps_peaks():
