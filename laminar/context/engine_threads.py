@@ -10,25 +10,15 @@ import os
 import sys
 import threading
 from importlib import import_module
-from pathlib import Path
 from typing import Final
 
 from laminar.errors import ConfigError
+from laminar.support.forks import is_fork
 from laminar.support.interrupts import WAIT_S
 from laminar.support.loop_thread import Reply
 
 PROBE_WAITS: Final = 15
 """Three seconds, a thousand times what a probe takes. A pause of the process counts as one wait."""
-
-PF_FORKNOEXEC: Final = 0x40
-"""Linux's flag of a process that was forked, and has not started another program."""
-
-
-def _was_forked() -> bool:
-    if sys.platform != "linux" or not os.path.exists("/proc/self/stat"):
-        return False
-    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
-    return bool(int(fields[6]) & PF_FORKNOEXEC)
 
 
 class _EngineThreads:
@@ -37,7 +27,7 @@ class _EngineThreads:
     def __init__(self) -> None:
         self._user_pid: int | None = None
         """The process that has planned a query: this one, or an ancestor."""
-        self._may_be_inherited = "datafusion" in sys.modules and _was_forked()
+        self._may_be_inherited = "datafusion" in sys.modules and is_fork()
         """Whether the program itself may have used DataFusion before a fork."""
         self._probe: Reply[None] | None = None
 

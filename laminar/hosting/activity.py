@@ -6,33 +6,25 @@ that is stopped by a signal, a debugger or a frozen control group is not schedul
 
 from __future__ import annotations
 
-import subprocess
-from pathlib import Path
-
 
 class ActivityProbe:
     """Observes the process ``pid`` of this machine."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
-        self._counters: list[str] = []
+        self._switches = 0
 
     def has_run(self) -> bool:
         """Whether the process was scheduled since the last call."""
-        try:
-            lines = Path(f"/proc/{self._pid}/status").read_text(errors="replace").splitlines()
-        except OSError:  # it has exited, or the system is not Linux
-            return not Path("/proc/self/status").exists() and self._is_runnable_by_ps()
-        fields = dict(line.partition(":")[::2] for line in lines)
-        state = fields.get("State", "").strip()[:1]
-        before = self._counters
-        self._counters = [value for name, value in fields.items() if name.endswith("ctxt_switches")]
-        if state in ("T", "t"):
-            return False
-        is_counted = any(map(int, self._counters))  # some sandboxes always report zero
-        return state == "R" or not is_counted or self._counters != before
+        import psutil  # most jobs end before any worker is silent
 
-    def _is_runnable_by_ps(self) -> bool:
-        command = ["/bin/ps", "-o", "state=", "-p", str(self._pid)]
-        state = subprocess.run(command, capture_output=True, check=False).stdout.strip()
-        return bool(state) and not state.startswith(b"T")
+        try:
+            process = psutil.Process(self._pid)
+            status, switches = process.status(), sum(process.num_ctx_switches())
+        except psutil.NoSuchProcess:
+            return False
+        before, self._switches = self._switches, switches
+        if status in (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP):
+            return False
+        is_counted = switches > 0  # some sandboxes always report zero
+        return status == psutil.STATUS_RUNNING or not is_counted or switches != before

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import ctypes
 import ipaddress
-import os
 import socket
-import sys
-from collections.abc import Iterator
 
 from laminar.errors import ConfigError
 from laminar.net.address import (
@@ -20,26 +16,19 @@ from laminar.net.address import (
 from laminar.net.udp import UdpNetwork
 
 
-class _InterfaceAddress(ctypes.Structure):
-    """The start of ``struct ifaddrs``, which Linux and macOS have in common."""
-
-    _fields_ = (
-        ("next", ctypes.c_void_p),
-        ("name", ctypes.c_char_p),
-        ("flags", ctypes.c_uint),
-        ("sockaddr", ctypes.c_void_p),
-    )
-
-
 def interface_hosts(name: str) -> list[str]:
     """The IP addresses of the interface ``name``, IPv4 first, without link-local IPv6 ones.
 
     Raises :class:`~laminar.errors.ConfigError`, which lists the interfaces, if it has none.
     """
+    import psutil  # every node imports this module, and few name an interface
+
     found: dict[str, list[str]] = {}
-    for interface, ip in sorted(_addresses(), key=lambda pair: pair[1].version):
-        if ip.version == 4 or not ip.is_link_local:
-            found.setdefault(interface, []).append(str(ip))
+    for interface, addresses in psutil.net_if_addrs().items():
+        ipv4 = [it.address for it in addresses if it.family == socket.AF_INET]
+        ipv6 = [it.address for it in addresses if it.family == socket.AF_INET6]
+        if hosts := ipv4 + [ip for ip in ipv6 if not ipaddress.ip_address(ip).is_link_local]:
+            found[interface] = hosts
     if name not in found:
         known = ", ".join(
             f"{known_name} ({', '.join(ips)})" for known_name, ips in sorted(found.items())
@@ -49,28 +38,6 @@ def interface_hosts(name: str) -> list[str]:
             f"it has {known or 'none'}"
         )
     return found[name]
-
-
-def _addresses() -> Iterator[tuple[str, ipaddress.IPv4Address | ipaddress.IPv6Address]]:
-    libc, first = ctypes.CDLL(None, use_errno=True), ctypes.c_void_p()
-    if libc.getifaddrs(ctypes.byref(first)) != 0:
-        raise ConfigError(f"cannot list the network interfaces: {os.strerror(ctypes.get_errno())}")
-    try:
-        pointer = first.value
-        while pointer:
-            entry = _InterfaceAddress.from_address(pointer)
-            pointer = entry.next
-            if not entry.sockaddr:
-                continue
-            head = ctypes.string_at(entry.sockaddr, 2)  # BSD has a length before the family
-            family = int.from_bytes(head, sys.byteorder) if sys.platform == "linux" else head[1]
-            name = os.fsdecode(entry.name)
-            if family == socket.AF_INET:
-                yield name, ipaddress.IPv4Address(ctypes.string_at(entry.sockaddr + 4, 4))
-            elif family == socket.AF_INET6:
-                yield name, ipaddress.IPv6Address(ctypes.string_at(entry.sockaddr + 8, 16))
-    finally:
-        libc.freeifaddrs(first)
 
 
 async def resolves_to_loopback(addr: str) -> bool:
