@@ -2,11 +2,15 @@
 
 ``multiprocessing`` sends these by name, but a worker has only copies, perhaps several of one name,
 and no module that holds them. A fork has the same copies, so they are sent by number instead.
+
+That takes a reducer on ``ForkingPickler``, which a worker gets only when its function forks. Names
+in ``__main__`` would not do: a spawned pool would be sent them too, and hang on a name it lacks.
 """
 
 from __future__ import annotations
 
 import os
+import sys
 import weakref
 from collections.abc import Iterable
 from functools import partial
@@ -31,11 +35,6 @@ class _Definitions:
         os.register_at_fork(before=self._on_fork)
 
     def add(self, definition: object) -> None:
-        from multiprocessing.context import get_spawning_popen  # loads slowly
-        from multiprocessing.reduction import ForkingPickler
-
-        self._spawning_popen = get_spawning_popen
-        ForkingPickler.reducer_override = self._reduce  # type: ignore[method-assign,assignment]
         if (key := id(definition)) not in self._by_id:
             reference = weakref.ref(definition, lambda _: self._by_id.pop(key))
             self._by_id[key] = next(self._numbers), reference
@@ -46,6 +45,12 @@ class _Definitions:
 
     def _on_fork(self) -> None:
         self._children_are_forks = True
+        if self._by_id and "multiprocessing" in sys.modules:
+            from multiprocessing.context import get_spawning_popen
+            from multiprocessing.reduction import ForkingPickler
+
+            self._spawning_popen = get_spawning_popen
+            ForkingPickler.reducer_override = self._reduce  # type: ignore[method-assign,assignment]
 
     def _reduce(self, value: Any) -> Any:
         if self._spawning_popen() is not None:

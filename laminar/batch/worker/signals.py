@@ -57,6 +57,8 @@ class Termination:
     """Receives SIGTERM for this process, but not for its forks. Create it in the main thread.
 
     From then on, a handler for SIGTERM that is passed to ``signal.signal`` applies only to forks.
+    Blocking the signal and calling ``sigwait`` would need no such wrapper, but subprocesses inherit
+    the mask: they could not be terminated, and leaving a spawned pool would hang.
     """
 
     def __init__(self) -> None:
