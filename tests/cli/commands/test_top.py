@@ -74,7 +74,9 @@ async def test_on_a_terminal_top_redraws_until_the_run_ends(monkeypatch):
         line = command("top", "--admin", server.local_addr)
         async with await anyio.open_process(line, stdout=theirs) as top:
             os.close(theirs)
-            shown = await anyio.to_thread.run_sync(os.read, ours, 1 << 16)
+            shown = b""
+            while b"shuffling" not in shown:
+                shown += await anyio.to_thread.run_sync(os.read, ours, 1 << 16)
             run.ended = True
             await dashboard.end()
             with suppress(OSError):  # the other end is closed
@@ -82,10 +84,9 @@ async def test_on_a_terminal_top_redraws_until_the_run_ends(monkeypatch):
                     shown += data
             assert await top.wait() == 0
     os.close(ours)
-    assert b"shuffling" in shown
     screen = "\n".join(visible_lines(shown.decode()))
-    assert screen.count(Run.EVIL) == 1  # in the same place
-    assert "finished" in screen
+    assert "shuffling" not in screen  # redrawn in the same place
+    assert screen.startswith(f"{Run.EVIL}  finished")
 
 
 def last_event(url):
