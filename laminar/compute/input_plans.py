@@ -16,13 +16,13 @@ from laminar.batch.planner.planning import InputPlanner
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query
-from laminar.compute.plan import with_select
+from laminar.compute.plan import EarlierPlan, with_select
 from laminar.compute.text_columns import TextColumns
 from laminar.errors import ConfigError
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.file_facts import FileFacts
-from laminar.io.read.plan import Division, Plan
+from laminar.io.read.plan import Plan
 from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import physical_schema, selected, unpack_schema
 
@@ -44,10 +44,11 @@ class InputPlans:
     """The files and the plan of each input, by name. Raises what a batch job's planner raises."""
 
     def __init__(
-        self, spec: JobSpec, cache: InputCache, *, cautious: bool, division: Division = ()
+        self, spec: JobSpec, cache: InputCache, *, cautious: bool, earlier: EarlierPlan | None
     ) -> None:
-        """``division`` has the splits that the only input of a resumed run must keep."""
-        self._division = division
+        """``earlier`` is the plan of the run that this one resumes."""
+        self._division = earlier.division if earlier else ()
+        self._is_resumed = earlier is not None
         self.specs = spec.input_specs
         self.plans: dict[str, Plan] = {}
         self.needed: dict[str, tuple[str, ...]] = {}
@@ -156,7 +157,9 @@ class InputPlans:
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:
             spec, texts = self.specs[name], self._output_texts
-            request = PlanRequest(spec, self._cautious, division=self._division)
+            request = PlanRequest(
+                spec, self._cautious, division=self._division, is_resumed=self._is_resumed
+            )
             planner = InputPlanner(request, self._listings[name], ExistingOutput(texts=texts))
             planner.text_uses = TextUses(required=self._texts[name])
             planner.number_columns = self._numbers[name]

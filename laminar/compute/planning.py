@@ -46,8 +46,7 @@ def plan_compute(
 
     Raises what :func:`~laminar.batch.planner.planning.make_plan` raises.
     """
-    division = earlier.division if earlier else ()
-    reading = InputPlans(spec, cache, cautious=cautious, division=division)
+    reading = InputPlans(spec, cache, cautious=cautious, earlier=earlier)
     keys = reading.keys
     function = packed.load()  # fail before the shuffle if it does not load
     if isinstance(function, BatchFunction):

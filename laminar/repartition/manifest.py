@@ -8,7 +8,6 @@ names in :class:`_Stored`. They never change, whatever the attributes behind the
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -25,17 +24,16 @@ from laminar.batch.output.resume_checks import (
     option_values,
     stored_values,
     with_checksum,
-    without_credentials,
 )
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec, Location
 from laminar.errors import ResumeError
 from laminar.io.naming import MANIFEST
-from laminar.io.read.plan import Division, Plan, Rules, without_inode
+from laminar.io.read.plan import Division, Plan, Rules
 from laminar.io.target import File
+from laminar.repartition.manifest_migration import migrated
 from laminar.repartition.scheduler import Received
 from laminar.support.format_versions import check_version
-from laminar.support.redaction import without_secrets
 
 FORMAT: Final = 7
 
@@ -148,6 +146,7 @@ class Manifest:
             stored.division,
             stored.rules,
             stored.readers,
+            is_resumed=True,
         )
 
     def encode(self) -> bytes:
@@ -163,21 +162,8 @@ class Manifest:
         """
         path = f"{place}/{MANIFEST}"
         with checked_json(text, path) as stored:
-            content = stored
-            check_version("resume manifest", path, content["format"], FORMAT)
-            version = content["format"]
-            if version < 3:
-                content = _from_version_2(content)
-            if version < 4:  # each worker had one reader
-                content["readers"] = len(content["received"])
-            if version < 5:
-                content = _from_version_4(content)
-            if version < 6:
-                tokens = {
-                    name: without_inode(token) for name, token in content["fingerprints"].items()
-                }
-                content |= {"fingerprints": tokens, "format": FORMAT}
-            return cls(msgspec.convert(content, _Stored, str_keys=True))
+            check_version("resume manifest", path, stored["format"], FORMAT)
+            return cls(msgspec.convert(migrated(stored), _Stored, str_keys=True))
 
     def notes(self) -> tuple[str, ...]:
         """The summary's note on the work that resuming saved."""
@@ -206,62 +192,3 @@ def _changes(before: _Stored, now: Plan) -> Iterator[str]:
         yield "the schema differs from that of the finished files"
     if (before.division, before.spread) != (division_of(now), now.layout.spread):
         yield "the input splits have changed"
-
-
-def _from_version_4(content: dict[str, Any]) -> dict[str, Any]:
-    """Migrate version 4, which has URIs as they were given, and only a flag for the rules."""
-    return content | {
-        "rules": (Rules.RELEASE_0_1 if content.get("legacy") else Rules.RELEASE_0_2).value,
-        "options": without_credentials(content["options"]),
-        "fingerprints": {
-            without_secrets(name): token for name, token in content["fingerprints"].items()
-        },
-        "division": [(without_secrets(name), *rest) for name, *rest in content["division"]],
-    }
-
-
-def _from_version_2(content: dict[str, Any]) -> dict[str, Any]:
-    """Migrate version 2, which embeds two protocol messages with the field names of its time."""
-    request, plan = json.loads(content["request"]), json.loads(content["plan"])["plan"]
-    spec, splits = request["spec"], plan["splits"]
-    reading, writing, csv = spec["reading"], spec["writing"], spec["reading"]["csv"]
-    default_codec = "snappy" if spec["output_format"] == "parquet" else "none"
-    return {
-        "options": {
-            "INPUT": spec["inputs"],
-            "--by": spec["by"],
-            "--partitions": spec["partitions"],
-            "--workers": spec["workers"],
-            "--format": spec["output_format"],
-            "--compression": spec["compression"] or default_codec,
-            "--select": reading["select"],
-            "--where": reading["where"],
-            "--union-by-name": reading["union_by_name"],
-            "--input-format": reading["format"],
-            "--csv-delimiter": csv["delimiter"],
-            "--csv-skip": csv["skip_lines"],
-            "--csv-names": csv["names"],
-            "--csv-null": csv["nulls"],
-            "--csv-types": csv["types"],
-            "--csv-all-text": csv["all_text"],
-            "--csv-decimal-comma": csv["decimal_comma"],
-            "--csv-encoding": csv["encoding"],
-            "--sort-by": writing["sort_by"],
-            "--partition-by": writing["partition_by"],
-            "--row-group-rows": writing["row_group_rows"],
-            "--file-size": writing["file_bytes"],
-            "--split-hot-keys": writing["split_hot_keys"],
-            "--append": writing["append"],
-            "--table": writing["table"],
-            "--replace-rows": writing["replace_rows"],
-        },
-        "whole_csv": request["whole_csv"],
-        "fingerprints": {split["source"]: split["fingerprint"] for split in splits},
-        "division": [(split["source"], split["pieces"], split["size_bytes"]) for split in splits],
-        "schema": plan["layout"]["schema"],
-        "spread": plan["layout"]["spread"],
-        "files": request["files"],
-        "received": content["received"],
-        "rows": content["rows"],
-        "legacy": True,
-    }

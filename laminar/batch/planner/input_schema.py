@@ -113,7 +113,8 @@ def resolve_schema(
     row_filter = None
     if spec.reading.where is not None:
         derived_names = [column.name for column in spec.writing.derived]
-        row_filter = _bind_filter(spec.reading.where, without(schema, derived_names), facts)
+        read = without(schema, derived_names)
+        row_filter = _bind_filter(spec.reading.where, read, facts, is_resumed=request.is_resumed)
         notes += row_filter.notes
     return ResolvedInput(facts, schema, packed_schema, notes, row_filter)
 
@@ -188,11 +189,13 @@ def _type_change_notes(before: pa.Schema, after: pa.Schema, purpose: str) -> tup
     return tuple(f"column {name!r}: {change} {purpose}" for name, change in changes.items())
 
 
-def _bind_filter(where: str, schema: pa.Schema, facts: Sequence[FileFacts]) -> RowFilter:
+def _bind_filter(
+    where: str, schema: pa.Schema, facts: Sequence[FileFacts], *, is_resumed: bool
+) -> RowFilter:
     """Bind ``where`` to the schema. If types were inferred, an error says how to declare them."""
     columns = columns_in(where)
     try:
-        return RowFilter(where, schema, facts[0].source.name)
+        return RowFilter(where, schema, facts[0].source.name, allow_polars=is_resumed)
     except ConfigError as error:
         for name, _ in facts[0].constants:
             if name in columns:

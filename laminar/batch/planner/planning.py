@@ -65,10 +65,9 @@ from laminar.io.read.selection import (
 from laminar.io.read.sources import Kinds, SourceFile
 from laminar.io.read.text.csv_types import is_undecided
 from laminar.io.read.text.records import EmptyFileError
-from laminar.io.read.where.row_filter import columns_in, likely_matches
+from laminar.io.read.where.row_filter import RowFilter, columns_in, likely_matches
 from laminar.io.read.where.text_uses import text_uses_in
 from laminar.io.schema import selected, unpack_schema
-from laminar.support.option_names import spell
 
 _EARLIER_RULES: Final = {
     "0.3": Rules.RELEASE_0_3,
@@ -211,7 +210,6 @@ class InputPlanner:
         """The columns of the last plan that skipped files have made text, and their own types."""
         self.number_columns: frozenset[str] = frozenset()
         """The columns that a query needs as numbers, even if ``--where`` uses them as text."""
-        self._orders_numbers_as_text = False
         self.is_fallback = False
         """Whether files are read only because the job does not fit the types of the others."""
         self._where_uses: TextUses | None = None
@@ -252,11 +250,8 @@ class InputPlanner:
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
-            refuses_filter = self._orders_numbers_as_text
             if self._fit_where_uses(where, partial(plan_files, chosen, pruned=pruned)):
                 return plan_files(chosen, pruned=pruned)
-            if refuses_filter:  # with the other files, polars would compare strings
-                raise
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
@@ -346,7 +341,6 @@ class InputPlanner:
         """
         request = self._request
         self.dirty_columns, self.text_columns = frozenset(), {}
-        self._orders_numbers_as_text = False
         skipped = without_files(self.selection.sources, chosen)
         if all(file.schema is not None for file in skipped):  # their table declares the types
             return resolve_schema(request, facts, self._existing_output, skipped)
@@ -359,7 +353,7 @@ class InputPlanner:
             cleaned = without_dirty_columns(facts, read, texts, self._all_text_uses)
             self.dirty_columns, self.text_columns = cleaned.columns, cleaned.texts
             resolved = resolve_schema(request, cleaned.facts, self._existing_output, skipped)
-            self._check_types_suit_filter(resolved, cleaned)
+            _check_migrated_filter(resolved.row_filter, cleaned)
             return resolved.with_notes(*cleaned.notes)
 
         try:
@@ -380,24 +374,6 @@ class InputPlanner:
             facts = own_facts
         return resolve(request, facts).with_notes(note)
 
-    def _check_types_suit_filter(self, resolved: ResolvedInput, cleaned: Cleaned) -> None:
-        """Raise ``ConfigError`` if DuckDB refuses the filter, perhaps for a dirty column's type.
-
-        polars would take over, and read the skipped files too.
-        """
-        row_filter = resolved.row_filter
-        if row_filter is None or not row_filter.notes:
-            return
-        for column in row_filter.columns:
-            if row_filter.orders_numbers_as_text and column.lower() in cleaned.texts:
-                self._orders_numbers_as_text = True
-                raise ConfigError(
-                    f"{spell('--where')} compares column {column!r} with a number, but the job "
-                    f"also needs it as text: cast it, as in {column}::DOUBLE"
-                )
-        if not cleaned.columns.isdisjoint(map(str.lower, row_filter.columns)):
-            raise ConfigError(row_filter.notes[0])
-
     def _all_text_uses(self) -> TextUses:
         uses = self.text_uses | (self._where_uses or text_uses_in(self._request.spec.reading.where))
         folders = guessed_schema(self.selection.sources)
@@ -411,6 +387,14 @@ class InputPlanner:
             fields += unpack_schema(self._request.schema)
         texts = [field.name for field in fields if is_text(field.type)]
         return [*texts, *self._existing_output.texts]
+
+
+def _check_migrated_filter(row_filter: RowFilter | None, cleaned: Cleaned) -> None:
+    """Keep polars from a resumed job for which DuckDB may only need other types of columns."""
+    if row_filter is None or not row_filter.notes:
+        return
+    if not cleaned.columns.union(cleaned.texts).isdisjoint(map(str.lower, row_filter.columns)):
+        raise ConfigError(row_filter.notes[0])
 
 
 def _files_that_may_match(resolved: ResolvedInput, files: Sequence[SourceFile]) -> list[SourceFile]:

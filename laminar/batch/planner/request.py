@@ -29,6 +29,7 @@ class PlanRequest:
     """The rules by which the interrupted run found files and inferred types."""
     packed_for: int = 0
     """The number of readers that the splits of the interrupted run were grouped for."""
+    is_resumed: bool = False
 
     @property
     def readers(self) -> int:

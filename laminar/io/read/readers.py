@@ -195,7 +195,11 @@ class Reader:
         if self._options.where is not None:
             if self._filter is None:  # loads DuckDB, which must not block the event loop
                 self._filter = RowFilter(
-                    self._options.where, self._logical, "the input", legacy=split.rules.legacy
+                    self._options.where,
+                    self._logical,
+                    "the input",
+                    allow_polars=True,  # the planner has accepted the condition
+                    legacy=split.rules.legacy,
                 )
             held = self._filter(held, split.source)
         held = with_sorted_dictionaries(held, self._dictionary_columns)

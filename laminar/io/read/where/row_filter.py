@@ -18,21 +18,18 @@ from laminar.arrow.nested_types import any_type
 from laminar.errors import ConfigError, InputError
 from laminar.io.nested import decoded_type
 from laminar.io.read.where.bounds import Known
-from laminar.io.read.where.polars_dialect import (
-    NANOSECOND_YEARS,
-    has_nanoseconds,
-    polars_columns,
-    polars_mask,
-)
+from laminar.io.read.where.polars_migration import polars_columns, polars_mask, polars_supports
 from laminar.io.read.where.pruning import Pruner
 from laminar.io.read.where.sql import (
     COMPARISONS,
+    NANOSECOND_YEARS,
     Engine,
     Node,
     SqlError,
     column_name,
     columns_of,
     descendants,
+    has_nanoseconds,
 )
 from laminar.io.schema import as_decimal128, check_columns, physical_type
 from laminar.partition.gather import filter_rows
@@ -48,13 +45,24 @@ _CLOCK: Final = re.compile(
 
 
 class RowFilter:
-    """Filters batches that have the condition's columns; ``legacy`` prefers the polars dialect.
+    """Filters batches that have the condition's columns.
+
+    For a resumed job, ``allow_polars`` accepts a condition that only polars can evaluate, and
+    ``legacy`` prefers polars.
 
     Raises :class:`~laminar.errors.ConfigError` for an invalid condition, and
     :class:`~laminar.errors.InputError` for a column that the input ``name`` lacks.
     """
 
-    def __init__(self, where: str, schema: pa.Schema, name: str, *, legacy: bool = False) -> None:
+    def __init__(
+        self,
+        where: str,
+        schema: pa.Schema,
+        name: str,
+        *,
+        allow_polars: bool = False,
+        legacy: bool = False,
+    ) -> None:
         self._where = self._sql = where
         self.columns = columns_in(where)
         self.notes: tuple[str, ...] = ()
@@ -68,18 +76,15 @@ class RowFilter:
                     f"{spell('--where')} cannot compare column {field.name!r}: {field.type}"
                 )
         self._bound: tuple[Engine, Node] | None = None
-        self.orders_numbers_as_text = False
-        """Whether polars compares text with a fraction, which it converts to text."""
         try:
             self._bound = self._bind()
         except SqlError as error:
-            if not self._polars_supports():
-                raise ConfigError(f"{_option(where)}: {error}") from error
-            self.orders_numbers_as_text = bool(_TEXT_BESIDE_FRACTION.search(str(error)))
+            if not (allow_polars and polars_supports(where, self._schema)):
+                raise self._refusal(error) from error
             self.notes = (
                 f"--where is evaluated by polars, without skipping files or row groups: {error}",
             )
-        self._legacy = legacy and self._polars_supports()
+        self._legacy = legacy and polars_supports(where, self._schema)
 
     def __call__(self, batch: pa.RecordBatch, name: str = "the input") -> pa.RecordBatch:
         """The matching rows, in order.
@@ -133,14 +138,12 @@ class RowFilter:
             return False
         return bool(node["right"].get("literal", {}).get("kind") == "STRING")
 
-    def _polars_supports(self) -> bool:
-        if not polars_columns(self._where):
-            return False
-        try:
-            polars_mask(self._where, self._schema.empty_table())
-        except SqlError:
-            return False
-        return True
+    def _refusal(self, error: SqlError) -> ConfigError:
+        message = f"{_option(self._where)}: {error}"
+        texts = [field.name for field in self._schema if field.type == pa.string()]
+        if len(texts) == 1 and _TEXT_BESIDE_FRACTION.search(str(error)):
+            message += f", as in {texts[0]}::DOUBLE"
+        return ConfigError(message)
 
 
 def likely_matches(where: str, schema: pa.Schema, pieces: Sequence[Known]) -> set[int]:
@@ -168,7 +171,7 @@ def columns_in(where: str | None) -> tuple[str, ...]:
         _check_pure(where, tree, engine)
     except RecursionError:
         raise ConfigError(f"{_option(where)}: the expression is nested too deeply") from None
-    except SqlError as error:
+    except SqlError as error:  # unless the job is resumed, RowFilter refuses the syntax of polars
         columns = [] if "depth" in str(error) else polars_columns(where)
         if not columns:
             raise ConfigError(f"{_option(where)}: {error}") from error

@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Any, Final, TypeAlias
 
+import pyarrow as pa
+
 Node: TypeAlias = dict[str, Any]
 """A node of DuckDB's syntax tree."""
 
@@ -18,6 +20,7 @@ COMPARISONS: Final = {
     "COMPARE_GREATERTHAN": ">",
     "COMPARE_GREATERTHANOREQUALTO": ">=",
 }
+NANOSECOND_YEARS: Final = range(1678, 2262)
 
 _CALL: Final = re.compile(r'(\w+)"?\(')
 _READS_SESSION: Final = re.compile(r"\bcurrent_")
@@ -154,3 +157,8 @@ def identifier(name: str) -> str:
 def literal(text: str) -> str:
     """A quoted string. Binding a parameter instead would import pandas."""
     return "'" + text.replace("'", "''") + "'"
+
+
+def has_nanoseconds(kind: Any) -> bool:
+    """Whether a type is a timestamp that only covers ``NANOSECOND_YEARS``."""
+    return pa.types.is_timestamp(kind) and kind.unit == "ns"

@@ -308,12 +308,24 @@ def test_long_conditions_work_and_deep_ones_are_refused():
         "q <=> 50000",
         "initcap(s) = 'Abc'",
         "s <> S",
-        "q % 0 is null",
-        "`q` > 1",
     ],
 )
-def test_conditions_of_the_polars_dialect_still_work(where):
-    assert matches(where, s=["abc"], S=["x"], q=pa.array([50_000], pa.int32())) == 1
+def test_conditions_of_the_polars_dialect_work_only_for_a_resumed_job(where):
+    rows = pa.record_batch({"s": ["abc"], "S": ["x"], "q": pa.array([50_000], pa.int32())})
+    assert RowFilter(where, rows.schema, "x", allow_polars=True)(rows) == rows
+    with pytest.raises(ConfigError, match="--where"):
+        RowFilter(where, rows.schema, "x")
+
+
+@pytest.mark.parametrize("where", ["q % 0 is null", "`q` > 1"])
+def test_division_by_zero_and_backticks_need_no_polars(where):
+    assert matches(where, q=pa.array([50_000], pa.int32())) == 1
+
+
+def test_text_is_not_compared_with_a_fraction_as_text():
+    with pytest.raises(ConfigError, match="explicit cast is required, as in s::DOUBLE"):
+        matches("s > 9.5", s=["10"])
+    assert matches("s::DOUBLE > 9.5", s=["10"]) == 1
 
 
 @pytest.mark.slow

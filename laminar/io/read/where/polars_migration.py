@@ -1,5 +1,6 @@
-"""Conditions in polars SQL, the dialect of release 0.1, for those that DuckDB cannot bind.
+"""Evaluates the conditions of resumed jobs that began with polars SQL. No new job uses it.
 
+That was the dialect of release 0.1, and up to 0.7 the fallback for what DuckDB cannot bind.
 polars overflows silently, so integers are widened and out-of-range timestamps are refused.
 """
 
@@ -11,9 +12,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.arrow.nested_types import any_type
-from laminar.io.read.where.sql import SqlError, identifier
-
-NANOSECOND_YEARS: Final = range(1678, 2262)
+from laminar.io.read.where.sql import NANOSECOND_YEARS, SqlError, has_nanoseconds, identifier
 
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"|`[^`]*`|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _IMPURE: Final = re.compile(
@@ -35,6 +34,17 @@ def polars_columns(where: str) -> list[str]:
         return []
 
 
+def polars_supports(where: str, schema: pa.Schema) -> bool:
+    """Whether polars can evaluate a condition on rows of ``schema``."""
+    if not polars_columns(where):
+        return False
+    try:
+        polars_mask(where, schema.empty_table())
+    except SqlError:
+        return False
+    return True
+
+
 def polars_mask(where: str, rows: pa.Table) -> Any:
     """The value of a condition for each row. Raises :class:`SqlError`."""
     import polars
@@ -54,8 +64,3 @@ def polars_mask(where: str, rows: pa.Table) -> Any:
     if mask.dtype != polars.Boolean:
         raise SqlError(f"expected a boolean condition, got {mask.dtype}")
     return mask.to_arrow()
-
-
-def has_nanoseconds(kind: Any) -> bool:
-    """Whether a type is a timestamp that only covers ``NANOSECOND_YEARS``."""
-    return pa.types.is_timestamp(kind) and kind.unit == "ns"
