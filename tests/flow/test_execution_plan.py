@@ -8,7 +8,7 @@ import pytest
 from laminar import flow
 from laminar.errors import ConfigError, SchemaError
 from laminar.flow.connectors.sources import DEAD_LETTER, Batches
-from laminar.flow.control.plan_record import entries
+from laminar.flow.control.plan_migration import entries
 from laminar.flow.execution_plan import make_plan
 from tests.flow.operators.harness import LATE, LEFT, OUT, RIGHT, rows, start, tuples
 

@@ -105,7 +105,7 @@ class MapManifest(msgspec.Struct):
         """Raises :class:`~laminar.errors.ResumeError` or ``NewerFormatError``."""
         check_header("map", path, text, FORMAT)
         with resume_checks.checked_json(text.partition(b"\n")[2], path) as content:
-            return msgspec.convert(content, cls, str_keys=True)
+            return msgspec.convert(_migrated(content), cls, str_keys=True)
 
     def encode(self, results: Mapping[int, TaskFiles]) -> bytes:
         """The stored form, with these finished partitions."""
@@ -145,8 +145,7 @@ class MapManifest(msgspec.Struct):
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         specs = spec.input_specs
-        options = {"--replace-only": [], **self.options}  # version 1 lacks that option
-        resume_checks.check_same(options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
+        resume_checks.check_same(self.options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
         resume_checks.check_same({"--input": sorted(self.inputs)}, {"--input": sorted(specs)})
         for name, given in self.inputs.items():
             now = resume_checks.option_values(specs[name], _INPUT_OPTIONS)
@@ -158,8 +157,12 @@ class MapManifest(msgspec.Struct):
 
     def function_change(self, now: Identity) -> str | None:
         """How the function differs from the one that has computed the results, if it does."""
-        if self.identity is not None:
-            return next(now.changes_since(self.identity), None)
+        if self.identity is None:
+            return self._migrated_function_change(now)
+        return next(now.changes_since(self.identity), None)
+
+    def _migrated_function_change(self, now: Identity) -> str | None:
+        """Work that version 1 began has only the digests of the code."""
         return None if self.functions == [now.code] else "the function has changed"
 
     def check_inputs(self, now: MapManifest) -> None:
@@ -178,3 +181,8 @@ class MapManifest(msgspec.Struct):
                 raise ResumeError(f"the columns of input {name!r} have changed")
         if self.division != now.division:
             raise ResumeError("the input splits have changed")
+
+
+def _migrated(content: dict[str, Any]) -> dict[str, Any]:
+    """Add the option that is missing from work which version 1 began."""
+    return content | {"options": {"--replace-only": [], **content["options"]}}

@@ -9,15 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import closing
-from functools import partial
 from itertools import repeat
-from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
-from confluent_kafka import KafkaError, KafkaException, TopicPartition
+from confluent_kafka import KafkaError, KafkaException
 
 from laminar.errors import NotFoundError, OutputError
 from laminar.flow.kafka.clients import (
@@ -28,7 +25,6 @@ from laminar.flow.kafka.clients import (
     is_transient,
 )
 from laminar.flow.kafka.commit_log import CommitRecord, last_commit
-from laminar.flow.kafka.encoding import MessageEncoder, TopicLimits
 from laminar.flow.kafka.pending import Prepared
 from laminar.storage.store import Store, verify
 
@@ -37,7 +33,6 @@ _log = logging.getLogger(__name__)
 ATTEMPTS_MAX: Final = 8
 """For errors other than an outage. A new producer fixes many: an expired id, a lost sequence."""
 _FENCED: Final = (KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH)
-_LEGACY_COMMITTED: Final = 1
 _UNASSIGNED: Final = -1
 """In place of a partition: the partitioner chooses."""
 _SCATTERING: Final = "consistent_random"
@@ -162,43 +157,6 @@ class Publisher:
         if self._cluster.settings.get("partitioner", _SCATTERING) != _SCATTERING:
             return _UNASSIGNED
         return _MURMUR2_OF_EMPTY_KEY % _partition_count(producer, self._topic)
-
-    # -- format version 1 ----------------------------------------------------------------------
-
-    def publish_legacy(self, folder: Path, name: str, limits: TopicLimits) -> None:
-        """Commit a transaction that 0.1 prepared, whose commit record is a group's offset."""
-        file = folder / f"{name}.arrow"
-        self._retry(partial(self._publish_file, file, f"{folder}-{name}", limits))
-        file.unlink(missing_ok=True)
-
-    def _publish_file(self, file: Path, name: str, limits: TopicLimits) -> None:
-        producer, record = self._producer(name), TopicPartition(self._topic, 0, _LEGACY_COMMITTED)
-        with closing(self._cluster.consumer({"group.id": name})) as group:
-            try:
-                data = pa.memory_map(str(file)).read_buffer()
-            except FileNotFoundError:
-                data = None
-            (found,) = group.committed([record], REQUEST_TIMEOUT_S)
-            if found.error is not None:
-                raise KafkaException(found.error)
-            if found.offset == _LEGACY_COMMITTED:
-                return
-            if data is None:
-                _log.warning(
-                    "%s is missing and its commit record has expired. Assuming that it was "
-                    "committed, since the sink deletes it only then",
-                    file,
-                )
-                return
-            stream = pa.ipc.open_stream(data)
-            key = "key" if "key" in stream.schema.names else None  # 0.1 did not check its type
-            encoder = MessageEncoder(self._topic, None, key, (), limits)
-            messages = list(map(encoder.messages, stream))
-            producer.begin_transaction()
-            self._produce(producer, messages)
-            metadata = group.consumer_group_metadata()
-            producer.send_offsets_to_transaction([record], metadata, REQUEST_TIMEOUT_S)
-            producer.commit_transaction()
 
 
 def _partition_count(producer: Any, topic: str) -> int:

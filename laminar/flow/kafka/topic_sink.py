@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, fields, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
 
@@ -35,11 +35,14 @@ from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimi
 from laminar.flow.kafka.formats.interface import Format, check_format
 from laminar.flow.kafka.pending import PendingMessages, Prepared
 from laminar.flow.kafka.publisher import Publisher
+from laminar.flow.kafka.sink_migration import MigrationPublisher
 from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
 from laminar.support.paths import user_path
+
+P = TypeVar("P", bound=Publisher)
 
 _log = logging.getLogger(__name__)
 
@@ -136,20 +139,25 @@ class TopicSink:
 
     def commit(self, prepared: Sequence[Json]) -> None:
         """See :class:`.Sink`."""
-        legacy_names = [saved for saved in prepared if isinstance(saved, str)]
-        for name in legacy_names:
-            if self.waiting is None:
-                raise OutputError(
-                    "the checkpoint has Kafka rows in a folder: pass the same waiting= as before"
-                )
-            self._publisher.publish_legacy(Path(self.waiting), name, self.limits)
-            self._publisher.close()
+        for saved in prepared:
+            if isinstance(saved, str):
+                self._migrate_transaction(saved)
         parsed = [Prepared.of(saved) for saved in prepared if not isinstance(saved, str)]
         if parsed:
             work = [(f"{self._id_prefix}-{part.writer}", part) for part in parsed]
             self._publisher.publish(*self._place, work)
             own = parsed[-1].writer if self.context is None else self.context.worker
             self._publisher.close(keep=f"{self._id_prefix}-{own}")
+
+    def _migrate_transaction(self, name: str) -> None:
+        """Commit a transaction of format version 1."""
+        if self.waiting is None:
+            raise OutputError(
+                "the checkpoint has Kafka rows in a folder: pass the same waiting= as before"
+            )
+        publisher = self._new_publisher(MigrationPublisher)
+        publisher.publish_file(Path(self.waiting), name, self.limits)
+        publisher.close()
 
     def abandon(self, epoch: int, prepared: Sequence[Json]) -> None:
         """See :class:`.Sink`."""
@@ -199,6 +207,9 @@ class TopicSink:
 
     @cached_property
     def _publisher(self) -> Publisher:
+        return self._new_publisher(Publisher)
+
+    def _new_publisher(self, kind: type[P]) -> P:
         # The broker applies its size limit to a whole record batch.
         size = self.limits.message_bytes_max - FRAMING_BYTES
         settings = {
@@ -206,8 +217,7 @@ class TopicSink:
             # A deleted topic must fail the job, not come back with the broker's defaults.
             "allow.auto.create.topics": False,
         }
-        timeout_s = self.outage_timeout_s
-        return Publisher(self._cluster, self.topic, self._commit_topic, settings, timeout_s)
+        return kind(self._cluster, self.topic, self._commit_topic, settings, self.outage_timeout_s)
 
     @cached_property
     def _encoder(self) -> MessageEncoder:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import numpy as np
@@ -33,11 +34,7 @@ PENDING_BATCHES_MAX: Final = 256
 
 
 class PaneWindows(Windows):
-    """Keeps accumulators by key and pane.
-
-    The inherited per-window state is only filled by checkpoints of Laminar 0.1, which kept no
-    panes. It is merged into the results until those windows have closed.
-    """
+    """Keeps accumulators by key and pane. Only a migration uses the inherited per-window state."""
 
     def __init__(
         self, fold: Fold, aggregates: Aggregates, window: Window, watermark: int, states: States
@@ -76,9 +73,13 @@ class PaneWindows(Windows):
         start, self._emitted_to = self._emitted_to, limit
         parts = self._take_panes(limit)
         closed = self._assemble(concat(parts), start, limit) if parts else ()
+        if len(self._reducer.state):
+            return self._close_migrated_windows(closed, limit)
+        return map(self._aggregates.final, closed)
+
+    def _close_migrated_windows(self, closed: Iterable[pa.RecordBatch], limit: int) -> Batches:
+        """Merge ``closed`` into the windows of a checkpoint of Laminar 0.1, which kept no panes."""
         whole = self._reducer.state
-        if not len(whole):
-            return map(self._aggregates.final, closed)
         for partials in closed:
             whole.widen(partials.schema)
             aggregates = self._aggregates.having(partials.schema)

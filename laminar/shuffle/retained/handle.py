@@ -324,8 +324,7 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         raise NewerFormatError(
             f"this output handle has version {version}, from a newer release of Laminar: upgrade"
         )
-    layout, location, origin, selected, rows, sizes = state[:6]
-    owner, index = (*state[6:], None, None)[:2]
+    layout, location, origin, selected, rows, sizes, owner, index = _migrated(version, state)
     if selected:
         selected = _unpack_array_cached(*selected)  # many handles select the same partitions
     return ShuffleOutput(
@@ -338,6 +337,11 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         owner,
         None if index is None else StoredIndex.unpack(*index),
     )
+
+
+def _migrated(version: int, state: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The ``state`` in the latest version. Each version has added one optional field."""
+    return state + (None,) * (HANDLE_VERSION - version)
 
 
 def _pack_array(array: Numbers | None) -> tuple[str, bytes] | None:

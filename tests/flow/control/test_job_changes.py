@@ -11,7 +11,7 @@ import pytest
 from laminar import flow
 from laminar.checkpoint.records import Checkpoint
 from laminar.errors import ConfigError
-from laminar.flow.control.plan_record import entries
+from laminar.flow.control.plan_migration import entries
 from laminar.flow.control.preparation import prepared
 from laminar.flow.execution_plan import make_plan
 from laminar.flow.runtime.source_positions import SavedPositions

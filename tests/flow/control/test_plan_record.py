@@ -7,7 +7,7 @@ import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError, NewerFormatError
-from laminar.flow.control.plan_record import entries
+from laminar.flow.control.plan_migration import entries
 from laminar.flow.control.preparation import prepared
 from laminar.flow.execution_plan import make_plan
 from laminar.storage.opening import open_store

@@ -24,8 +24,8 @@ from laminar.errors import CorruptObjectError
 from laminar.flow.connectors.piece_reader import LANES
 from laminar.flow.connectors.source_context import SourceContext
 from laminar.flow.connectors.sources import Item
+from laminar.flow.connectors.watching.migration import migrated_position
 from laminar.flow.connectors.watching.watcher import Watcher
-from laminar.io.read.plan import without_inode
 from laminar.io.read.sources import SourceFile
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results
@@ -71,7 +71,7 @@ class Lane:
     """One split. Names are relative to the folder."""
 
     def __init__(self, name: str, position: Json, segments: Segments | None) -> None:
-        saved = position or {}
+        saved = migrated_position(position or {})
         self.name = name
         self._store = segments
         self._names: list[str] = list(saved.get("segments", ()))
@@ -85,9 +85,6 @@ class Lane:
         """
         self.begun: dict[str, Json] = dict(saved.get("begun", {}))
         """The fingerprint of each partly read file, and the piece and row to continue at."""
-        if "file" in saved:  # up to release 0.3
-            self.begun[saved["file"]] = {**saved, "of": without_inode(saved["of"])}
-            del self.begun[saved["file"]]["done"]
         self.tables: dict[str, Json] = dict(saved.get("tables", {}))
         """The cursor in each table; see :mod:`.tables`."""
         self._reported = self.position

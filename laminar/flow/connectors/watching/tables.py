@@ -3,7 +3,7 @@
 All splits start at one version, since a compaction moves rows between files and so between splits.
 A split's cursor is the version that it has completed; while ``is_snapshot``, the version whose rows
 it is reading. The files that it has read beyond the cursor are in ``Lane.done``, so any order will
-do. Release 0.4 read in the order of the log, and kept the last ``file`` in the cursor instead.
+do.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from laminar.flow.connectors.watching.lanes import (
     lane_of,
     missing_since,
 )
+from laminar.flow.connectors.watching.migration import MigratedCursors
 from laminar.io.location import below, display_name
 from laminar.io.read.discovery import table_at
 from laminar.io.read.sources import Kinds, SourceFile, canonical_name
@@ -185,28 +186,26 @@ class TableFollower:
         """The files after the version that all ``lanes`` are at, with their order in the log."""
         cursor = lanes[0].tables[self._key]
         own = {lane.name: lane for lane in lanes}
-        last_read = {lane.name: lane.tables[self._key].get("file") for lane in lanes}
+        migrated = MigratedCursors({lane.name: lane.tables[self._key] for lane in lanes})
         commits = self._call(partial(log.commits, cursor["version"]))
         if cursor.get("is_snapshot"):
             snapshot = partial(log.snapshot, cursor["version"])
-            if self._in_commit_order and not any(last_read.values()):
+            if self._in_commit_order and not migrated:
                 snapshot = partial(self._ordered_snapshot, log, cursor["version"])
             commits.insert(0, Commit(cursor["version"], (), snapshot))
         for commit in commits:
             self._check(commit, warns="0" in own)
             is_skipped = self._skip_changes and bool(commit.change or commit.restore)
-            if is_skipped and not any(last_read.values()):
+            if is_skipped and not migrated:
                 continue
             files = {self._name(file): file for file in self._call(commit.added)}
-            if not all(name in files for name in filter(None, last_read.values())):
+            if not migrated.are_within(files):
                 break
             for number, (name, file) in enumerate(files.items()):
                 lane = lane_of(name)
-                if last_read.get(lane) == name:
-                    del last_read[lane]
-                elif lane in own and not last_read.get(lane) and not is_skipped:
+                if not migrated.has_read(lane, name) and lane in own and not is_skipped:
                     yield (commit.order, number), UnreadFile(own[lane], name, file.size_bytes, file)
-        if any(last_read.values()):
+        if migrated:
             raise self._lost("files that were being read are no longer in its log")
 
     def _ordered_snapshot(self, log: TableLog, version: Version) -> list[SourceFile]:
