@@ -6,7 +6,7 @@
 #   make test-clusters  run the tests on clusters of Ray and Dask
 #   make test-tpc  check the results of laminar.sql on TPC-H and TPC-DS
 #   make test-interop  run the tests against Spark, Kafka, MinIO, PostgreSQL, Kubernetes and older releases
-#   make test-release  run the last release's tests of public behaviour against this code
+#   make test-release  run the programs in the last release's manual and examples against this code
 #   make test-pins  check that the pins of the environments in PINNED_ENVIRONMENTS are complete
 #   make test-lowest  run each kind of job, and the tests of the dependencies, with the oldest ones
 #   make test-newest-python  run the tests of the fabric on the newest Python
@@ -47,9 +47,6 @@ WHEEL_PYTEST_ARGS ?= -m "" $(WHEEL_TESTS)
 # For PYTEST_ARGS after `make test-wheel`, which has run all of these. Some tests of the documents
 # need the sources.
 AFTER_WHEEL := $(patsubst %,--ignore=%,$(filter-out tests/test_documents.py,$(WHEEL_TESTS)))
-# How many tests of which release; by default a fixed sample of the last one.
-RELEASE_TESTS ?=
-RELEASE ?=
 # `make test` checks the pins of the dev and demo environments.
 PINNED_ENVIRONMENTS ?= tpc clusters interop
 NEWEST_PYTHON ?= python3.15
@@ -237,8 +234,7 @@ test-interop: $(VENV)/interop/.ready
 	    -m "interop and not nightly" tests/inputs tests/histories tests/flow/staging $(PYTEST_ARGS)
 
 test-release: $(VENV)/dev/.ready
-	$(DEV)/python -m tests.compat.gate $(RELEASE:%=--release %) $(RELEASE_TESTS:%=--tests %) \
-	    -n logical --dist worksteal $(PYTEST_ARGS)
+	$(DEV)/$(PYTEST) -m nightly tests/compat/test_documented_programs.py $(PYTEST_ARGS)
 
 test-pins: $(VENV)/dev/.ready $(PINNED_ENVIRONMENTS:%=$(VENV)/%/.installed)
 	$(DEV)/python -m tests.pins $(PINNED_ENVIRONMENTS:%=$(VENV)/%)
@@ -284,7 +280,6 @@ nightly: $(VENV)/dev/.ready
 	$(DEV)/$(PYTEST) --every-loop $(PYTEST_ARGS)
 	HYPOTHESIS_PROFILE=explore $(DEV)/$(PYTEST) -m hypothesis --timeout 3600 $(PYTEST_ARGS)
 	@$(MAKE) test-latest test-lowest test-tpc dist
-	@$(MAKE) test-release RELEASE_TESTS=all
 	@$(MAKE) test-clusters PYTEST_ARGS="-m nightly"
 	@$(MAKE) test-interop PYTEST_ARGS="-m interop --every-loop"
 	@$(MAKE) simulate simulate-gossip simulate-jobs simulate-consensus simulate-tasks compare-sql

@@ -16,6 +16,14 @@ def examples(page):
     return EXAMPLE.findall(page.read_text())
 
 
+def complete_programs(page):
+    """The Python blocks that run an event loop and print, by their number."""
+    # The marked examples of the guides write files, or print nothing.
+    unmarked = "" if page.name == "README.md" else r"(?<!-->\n)"
+    blocks = re.findall(rf"{unmarked}```python\n(.*?)```", page.read_text(), re.DOTALL)
+    return {number: code for number, code in enumerate(blocks) if "anyio.run(" in code}
+
+
 def missing_lines(shown, printed):
     """The lines of ``shown`` that were not printed. ``…`` is any text; spacing is ignored."""
     lines = [" ".join(line.split()) for line in printed.splitlines()]

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from laminar.cli.main import build_parser
-from tests.compat.surface import python_api
+from tests.public_api import python_api
 from tests.test_documents import PAGES, PROJECT_PAGES, ROOT
 
 pytestmark = [

@@ -12,7 +12,7 @@ import pytest
 
 from docs.generate_reference import public_names
 from tests.compat.releases import RELEASES
-from tests.page_examples import examples, missing_lines, run_examples
+from tests.page_examples import complete_programs, examples, missing_lines, run_examples
 from tests.test_examples import ENVIRONMENT
 
 ROOT = Path(__file__).parent.parent
@@ -22,13 +22,8 @@ PROJECT_PAGES = [ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md"]
 
 def programs():
     for page in PAGES:
-        # The marked examples of the guides write files, or print nothing.
-        unmarked = "" if page == ROOT / "README.md" else r"(?<!-->\n)"
-        for number, code in enumerate(
-            re.findall(rf"{unmarked}```python\n(.*?)```", page.read_text(), re.DOTALL)
-        ):
-            if "anyio.run(" in code:
-                yield pytest.param(code, id=f"{page.name}-{number}")
+        for number, code in complete_programs(page).items():
+            yield pytest.param(code, id=f"{page.name}-{number}")
 
 
 @pytest.mark.parametrize("code", list(programs()))

@@ -63,7 +63,7 @@ def unpack(commit, name, folder, ids=()):
 
     for path in sorted(folder.glob("state/**/*"), reverse=True):  # files before their folders
         path.rename(path.with_name(moved(path.name.encode()).decode()))
-    for path in folder.glob("state/*/plan"):
+    for path in (*folder.glob("state/*/plan"), *folder.glob("stored.pickle")):
         path.write_bytes(moved(path.read_bytes()))
     for path in folder.glob("state/*/log/[0-9]*"):
         head, body = moved(path.read_bytes()).splitlines()

@@ -1,6 +1,6 @@
-"""Records a release: ``python -m tests.compat.generate COMMIT [NAME...]``.
+"""Stores the fixtures of a release: ``python -m tests.compat.generate COMMIT [NAME...]``.
 
-Run it once for each release. Never regenerate a record or a fixture to make a test pass.
+Run it once for each release. Never regenerate a fixture to make a test pass.
 """
 
 import json
@@ -18,7 +18,7 @@ from tests.metadata.kubernetes_server import KubernetesServer
 HERE = Path(__file__).parent
 PROGRAMS = HERE / "programs.py"
 NAMES = (
-    "surface",
+    "fabric",
     "operators",
     "folder",
     "rolling",
@@ -36,7 +36,11 @@ NAMES = (
     "permutations",
     "pending",
     "scheduled",
+    "rotated",
+    "stored",
+    "staged",
 )
+"""What every later release stores too. Only 0.7.0 has the programs whose names have ``polars``."""
 
 # Without this, a shuffle of a small input finishes before its first resume checkpoint.
 SLOW_WORKERS = """
@@ -67,7 +71,7 @@ def write_or_stall(sink, shard):
     return write(sink, shard)
 ShardSink._write = write_or_stall
 """
-HOOKS = {"shuffle": SLOW_WORKERS, "seeded": STALLED_SHARDS}
+HOOKS = {"shuffle": SLOW_WORKERS, "polars_shuffle": SLOW_WORKERS, "seeded": STALLED_SHARDS}
 """These patch internals of the last release, so the next one may need other names."""
 
 
@@ -94,17 +98,17 @@ def _write(old, name, folder, scratch):
         _etcd(old, folder, scratch)
     else:
         (old.root / "sitecustomize.py").write_text(HOOKS.get(name, ""))
-        if name in ("node", "backup"):
+        if name in ("fabric", "node", "backup"):
             old.run("-m", "laminar.cli", "keys", "new", folder / "laminar.keys")
-        old.run(PROGRAMS, name, folder)
+        if name == "fabric":
+            old.run(HERE / "fabric_program.py", folder)
+        else:
+            old.run(PROGRAMS, name, folder)
 
 
 def main(commit, *names):
     old = release(commit)
     for name in names or NAMES:
-        if name == "surface":
-            (HERE / f"records/{commit}.txt").write_text(old.run(HERE / "surface.py"))
-            continue
         with TemporaryDirectory() as folder, TemporaryDirectory() as scratch:
             _write(old, name, Path(folder).resolve(), Path(scratch))
             pack(commit, name, Path(folder).resolve())

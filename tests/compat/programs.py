@@ -8,8 +8,9 @@ import json
 import os
 import pickle
 import shutil
+import sqlite3
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import repeat, takewhile
 from pathlib import Path
 
@@ -37,6 +38,8 @@ SHUFFLED_ROWS = 200_000
 SHARDS = 5
 PERMUTED_ROWS = (1000, 70_000)
 """A small permutation is a table, and a large one is a Feistel network."""
+POLARS_CONDITION = "not (n <=> 9)"
+"""DuckDB cannot evaluate it. The releases up to 0.7.0 then used polars."""
 METADATA = {f"key/{n}": b"value %d" % n for n in range(40)}
 
 NODE_TOML = """\
@@ -191,7 +194,7 @@ def mapped(folder, calls_max=None):
     return laminar.map_partitions(label, {"rows": folder / "in"}, out=folder / "out", **options)
 
 
-def mapped_batches(folder, calls_max=None):
+def mapped_batches(folder, calls_max=None, **more):
     """Like :func:`mapped`, in a named run. A slice has ten rows, and some span two row groups."""
     run, calls = "first" if calls_max else "second", []
 
@@ -201,7 +204,7 @@ def mapped_batches(folder, calls_max=None):
             raise RuntimeError("interrupted")
         return batch.append_column("run", pa.repeat(run, len(batch)))
 
-    options = {"partitions": 8, "workers": 1, "threads": 1, "resume": "2027-01-03"}
+    options = {"partitions": 8, "workers": 1, "threads": 1, "resume": "2027-01-03"} | more
     return laminar.map_batches(label, folder / "in", out=folder / "out", **options)
 
 
@@ -233,6 +236,22 @@ def appended(folder):
 def scheduled_run(folder):
     job = flow.read(flow.folder(folder / "in")).write(flow.parquet(folder / "out"))
     return flow.run(job, workers=1, store=folder / "state", available_now=True)
+
+
+def staged_run(folder):
+    """Appends each row to a SQLite table, and keeps the total of each name in a Delta table."""
+    rows = flow.read(flow.folder(folder / "in"))
+    totals = rows.key_by("name").aggregate(total=("n", "sum"))
+    job = flow.combine(
+        rows.write(flow.database(folder / "shop.db", "events")),
+        totals.write(flow.delta(folder / "out", key="name")),
+    )
+    return flow.run(job, workers=1, store=folder / "state", available_now=True)
+
+
+def in_database(folder, statement):
+    with closing(sqlite3.connect(folder / "shop.db", isolation_level=None)) as connection:
+        return connection.execute(statement).fetchall()
 
 
 def append_to_table(table, *numbers):
@@ -295,7 +314,7 @@ def start_unaligned(folder):
     anyio.run(lambda: unaligned_job(folder, interrupt=True))
 
 
-def start_shuffle(folder):
+def start_shuffle(folder, **options):
     def stop(progress):
         if progress.rows_saved:
             os._exit(0)
@@ -303,7 +322,7 @@ def start_shuffle(folder):
     for part in range(10):
         table = pa.table({"n": [part] * (SHUFFLED_ROWS // 10)})
         _write_input(folder / f"in/{part}.parquet", table)
-    shuffle(folder, save_every_s=0.01, on_progress=stop)
+    shuffle(folder, save_every_s=0.01, on_progress=stop, **options)
     raise AssertionError("the shuffle finished before it was interrupted")
 
 
@@ -314,11 +333,19 @@ def start_map(folder):
         raise AssertionError("the job finished before it was interrupted")
 
 
-def start_batches(folder):
+def start_batches(folder, **options):
     _write_input(folder / "in/events.parquet", EVENTS, row_group_size=25)
     with suppress(laminar.FunctionError):
-        mapped_batches(folder, calls_max=4)
+        mapped_batches(folder, calls_max=4, **options)
         raise AssertionError("the job finished before it was interrupted")
+
+
+def start_polars_shuffle(folder):
+    start_shuffle(folder, where=POLARS_CONDITION)
+
+
+def start_polars_batches(folder):
+    start_batches(folder, where=POLARS_CONDITION)
 
 
 def start_seeded(folder):
@@ -367,6 +394,41 @@ def start_scheduled(folder):
         (folder / "in" / name).rename(folder / "away" / name)
     append_to_table(folder / "in/followed", 4)
     scheduled_run(folder)
+
+
+def start_rotated(folder):
+    """Reads three versions of one file. All are then outside the watched folder."""
+    (folder / "rotated").mkdir()
+    for number in range(3):
+        _write_input(path := folder / "in/log.csv", pa.table({"n": [number]}))
+        os.utime(path, (0, 1_700_000_000 + number))
+        scheduled_run(folder)
+        path.rename(folder / f"rotated/{number}.csv")
+
+
+def start_stored(folder):
+    """Handles of version 3, for all partitions and for some, and the objects that they index."""
+    events = EVENTS.set_column(0, "name", EVENTS["name"].dictionary_encode())
+    options = {"by": "name", "partitions": 4, "store": folder / "store"}
+    halves = [laminar.write_shuffle("events", it, **options) for it in (events[:50], events[50:])]
+    handles = [*halves, halves[0].select([1, 3])]
+    # In protocol 0, an archive can replace the path of the store by one of another length.
+    (folder / "stored.pickle").write_bytes(pickle.dumps(handles, protocol=0))
+
+
+def start_staged(folder):
+    """The database takes the first checkpoint. The rows of the second one stay in the store."""
+    _write_input(folder / "in/a.parquet", EVENTS.select(["name", "n"])[:20])
+    staged_run(folder)
+    refuse = "SELECT RAISE(ABORT, 'refused')"
+    in_database(folder, f"CREATE TRIGGER refuse BEFORE INSERT ON events BEGIN {refuse}; END")
+    _write_input(folder / "in/b.parquet", EVENTS.select(["name", "n"])[20:CHECKPOINTED_ROWS])
+    with suppress(laminar.LaminarError):
+        staged_run(folder)
+        raise AssertionError("the database has taken the rows")
+    in_database(folder, "DROP TRIGGER refuse")
+    for path in folder.glob("in/*"):  # only the store has their rows now
+        path.unlink()
 
 
 async def _fill(config, folder, backup=False):

@@ -19,15 +19,15 @@ from pathlib import Path
 
 import pytest
 
-RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8", "ce2ebc5", "6048c75", "5e09574")
-PEER_RELEASES = RELEASES[1:]
-"""The releases that stored data, and whose nodes can join a cluster of the current code."""
-RETAINING_RELEASES = RELEASES[4:]
-"""The releases that have retained output."""
+RELEASES = ("5d7eed5", "964ac68", "d677ae3", "88005f8", "ce2ebc5", "6048c75", "5e09574", "778960c8")
+CHECKPOINTING_RELEASES = RELEASES[1:]
+"""The releases that have checkpoints, resumable shuffles and cluster metadata."""
 MERGING_RELEASES = RELEASES[5:]
 """The releases that merge retained output, and resume ``map_partitions``."""
 SEEDING_RELEASES = RELEASES[6:]
 """The releases that have random shuffles, ``map_batches``, pending records and sink receipts."""
+STAGING_RELEASES = RELEASES[7:]
+"""The releases that have staged sinks, stored output, and earlier versions of watched files."""
 PROJECT = Path(__file__).parents[2]
 PREVIOUS_RELEASE = "778960c8"
 
@@ -59,23 +59,20 @@ class Release:
         return done.stdout
 
 
-def record(commit):
-    """The lines of the release's surface record."""
-    return Path(__file__).with_name("records").joinpath(f"{commit}.txt").read_text().splitlines()
+def git(commit, *arguments):
+    """The output of a git command; skip the test if the history does not have ``commit``."""
+    probe = ["git", "-C", PROJECT, "cat-file", "-e", f"{commit}^{{commit}}"]
+    if not shutil.which("git") or subprocess.call(probe, stderr=subprocess.DEVNULL):
+        reason = f"NOT TESTED without release {commit}: use a git clone with the full history"
+        pytest.skip(reason, allow_module_level=True)
+    return subprocess.check_output(["git", "-C", PROJECT, *arguments])
 
 
 @cache
 def release(commit):
-    """Unpack ``commit`` once per process; skip the test if the history does not have it."""
-    probe = ["git", "-C", PROJECT, "cat-file", "-e", f"{commit}^{{commit}}"]
-    if not shutil.which("git") or subprocess.call(probe, stderr=subprocess.DEVNULL):
-        pytest.skip(f"NOT TESTED without release {commit}: use a git clone with the full history")
+    """Unpack ``commit`` once per process."""
+    archive = git(commit, "archive", commit, "laminar", "examples", "docs", "README.md")
     root = Path(tempfile.mkdtemp(prefix=f"laminar-{commit}-"))
     atexit.register(shutil.rmtree, root)
-    unpack(commit, root, "laminar", "examples", "docs", "README.md")
+    subprocess.run(["tar", "-x", "-C", root], input=archive, check=True)
     return Release(root)
-
-
-def unpack(commit, folder, *paths):
-    archive = subprocess.check_output(["git", "-C", PROJECT, "archive", commit, *paths])
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)

@@ -2,6 +2,8 @@
 
 import json
 import os
+import pickle
+import re
 import shutil
 import sys
 from base64 import b64decode
@@ -10,22 +12,28 @@ from dataclasses import replace
 from functools import partial
 
 import duckdb
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable
 
-from laminar import LaminarError, Node, NodeConfig, flow
+from laminar import LaminarError, Node, NodeConfig, flow, read_shuffle, write_shuffle
 from laminar.batch.output import resume_checks
 from laminar.cluster.etcd.layout import Layout
 from laminar.compute.resume import identity
-from laminar.errors import OutputError
+from laminar.errors import ConfigError, OutputError
 from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
 from tests import etcd_server
 from tests.compat import archives, programs
 from tests.compat.programs import EVENTS, METADATA, ROWS
-from tests.compat.releases import MERGING_RELEASES, PEER_RELEASES, SEEDING_RELEASES
+from tests.compat.releases import (
+    CHECKPOINTING_RELEASES,
+    MERGING_RELEASES,
+    SEEDING_RELEASES,
+    STAGING_RELEASES,
+)
 from tests.metadata.kubernetes_server import KubernetesServer
 
 OPERATOR_RESULTS = """
@@ -43,7 +51,7 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture(params=PEER_RELEASES)
+@pytest.fixture(params=CHECKPOINTING_RELEASES)
 def unpack(request):
     return partial(archives.unpack, request.param)
 
@@ -81,7 +89,7 @@ def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path, u
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", PEER_RELEASES[1:])
+@pytest.mark.parametrize("commit", CHECKPOINTING_RELEASES[1:])
 def test_pending_segments_of_partitioned_files_are_published(tmp_path, commit):
     job = programs.rolling_job(archives.unpack(commit, "rolling", tmp_path))
     assert not list(tmp_path.glob("out/*/*.parquet"))
@@ -105,6 +113,17 @@ def test_a_shuffle_resumes(tmp_path, unpack):
     assert any(note.startswith("resumed") for note in summary.notes), summary.notes
     found = Counter(pq.read_table(tmp_path / "out")["n"].to_pylist())
     assert found == dict.fromkeys(range(10), programs.SHUFFLED_ROWS // 10)
+
+
+@pytest.mark.slow
+def test_a_shuffle_with_a_condition_for_polars_resumes_but_does_not_start(tmp_path):
+    archives.unpack("778960c8", "polars_shuffle", tmp_path)
+    summary = programs.shuffle(tmp_path, resume=True, where=programs.POLARS_CONDITION)
+    assert any(note.startswith("resumed") for note in summary.notes), summary.notes
+    found = Counter(pq.read_table(tmp_path / "out")["n"].to_pylist())
+    assert found == dict.fromkeys(range(9), programs.SHUFFLED_ROWS // 10)
+    with pytest.raises(ConfigError, match="<=>"):
+        programs.shuffle(tmp_path, overwrite=True, where=programs.POLARS_CONDITION)
 
 
 @pytest.mark.slow
@@ -162,6 +181,51 @@ def test_a_stored_receipt_reveals_an_older_copy_of_the_output(tmp_path, commit):
         programs.scheduled_run(tmp_path)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", STAGING_RELEASES)
+def test_earlier_versions_of_a_watched_file_are_recognised(tmp_path, commit, capfd):
+    """An archive changes the inodes, so the files count as copies, which are read again."""
+    archives.unpack(commit, "rotated", tmp_path)
+    for path in list(tmp_path.glob("rotated/*")):
+        path.rename(tmp_path / "in" / path.name)
+    (tmp_path / "in/3.csv").write_text('"n"\n3\n')
+    programs.scheduled_run(tmp_path)
+    copies = re.findall(r"(\d)\.csv is read as a new file.* from log\.csv", capfd.readouterr().err)
+    assert sorted(copies) == ["0", "1", "2"]
+    assert output(tmp_path) == [(n,) for n in (0, 0, 1, 1, 2, 2, 3)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", STAGING_RELEASES)
+def test_staged_rows_are_applied_once_and_the_recorded_commits_continue(tmp_path, commit):
+    archives.unpack(commit, "staged", tmp_path)
+    assert programs.in_database(tmp_path, "select count(*) from events") == [(20,)]
+    rest = EVENTS.select(["name", "n"])[programs.CHECKPOINTED_ROWS :]
+    pq.write_table(rest, tmp_path / "in/c.parquet")
+    assert programs.staged_run(tmp_path).rows_read == len(rest)
+    rows = programs.in_database(tmp_path, "select name, n from events")
+    assert sorted(rows) == expected("select name, n from events")
+    totals = pa.table(DeltaTable(tmp_path / "out").scan()).to_pylist()
+    found = sorted((row["name"], row["total"]) for row in totals)
+    assert found == expected("select name, sum(n) from events group by name")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", STAGING_RELEASES)
+def test_stored_output_is_read_through_its_pickled_handles(tmp_path, commit):
+    stored = archives.unpack(commit, "stored", tmp_path) / "stored.pickle"
+    *halves, selected = pickle.loads(stored.read_bytes())
+
+    def rows(outputs, partitions):
+        return read_shuffle(outputs, partitions).read_all().sort_by("n").to_pylist()
+
+    assert rows(halves, None) == EVENTS.to_pylist()
+    assert rows(selected, [1, 3]) == rows(halves[0], [1, 3]) != []
+    current = write_shuffle("current", EVENTS, by="name", partitions=4, store=tmp_path / "store")
+    for partition in range(4):
+        assert rows(halves, partition) == rows(current, partition)
+
+
 def finished_rows(folder):
     tables = map(pq.read_table, folder.rglob("part-*"))
     return sorted(n for table in tables for n in table["n"].to_pylist())
@@ -181,6 +245,15 @@ def test_a_named_run_of_map_batches_resumes(tmp_path, commit):
     assert len(kept) == 40
     programs.mapped_batches(tmp_path)
     assert reused_rows(tmp_path) == kept
+
+
+@pytest.mark.slow
+def test_a_map_with_a_condition_for_polars_resumes(tmp_path):
+    kept = finished_rows(archives.unpack("778960c8", "polars_batches", tmp_path))
+    programs.mapped_batches(tmp_path, where=programs.POLARS_CONDITION)
+    rows = pq.read_table(tmp_path / "out").sort_by("n").to_pylist()
+    assert [row["n"] for row in rows] == [n for n in range(ROWS) if n != 9]
+    assert [row["n"] for row in rows if row["run"] == "first"] == kept != []
 
 
 @pytest.mark.slow
@@ -241,7 +314,7 @@ async def test_a_node_restarts_from_its_toml_keys_incarnation_and_raft_snapshot(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", PEER_RELEASES[1:])
+@pytest.mark.parametrize("commit", CHECKPOINTING_RELEASES[1:])
 async def test_a_metadata_backup_is_restored(tmp_path, commit):
     config = read_config(archives.unpack(commit, "backup", tmp_path) / "node.toml")
     shutil.rmtree(tmp_path / "replica")
@@ -277,7 +350,7 @@ async def test_the_config_map_layout_is_continued(tmp_path, unpack):
             await continue_metadata(node, **last(tmp_path))
 
 
-OLDEST = partial(archives.unpack, PEER_RELEASES[0])
+OLDEST = partial(archives.unpack, CHECKPOINTING_RELEASES[0])
 
 
 @pytest.mark.slow
@@ -325,7 +398,7 @@ FOLDER = test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume
 
 @pytest.mark.parametrize("guard", [OPERATORS, FOLDER])
 def test_a_planted_step_description_fails_its_guard(guard, tmp_path, monkeypatch):
-    monkeypatch.setattr("laminar.flow.control.plan_record._as_text", str)
+    monkeypatch.setattr("laminar.flow.control.plan_migration._as_text", str)
     with pytest.raises(LaminarError, match="step 1 was"):
         guard(tmp_path, OLDEST)
 

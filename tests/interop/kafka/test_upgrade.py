@@ -8,7 +8,7 @@ from laminar import flow
 from laminar.errors import OutputError
 from laminar.flow import kafka
 from tests.compat.archives import unpack
-from tests.compat.releases import PEER_RELEASES, release
+from tests.compat.releases import CHECKPOINTING_RELEASES, release
 from tests.interop.kafka.release_fixture import create_input
 
 pytestmark = pytest.mark.interop
@@ -21,7 +21,7 @@ sink.planned(resuming=True).commit(json.loads(sys.argv[4]))
 """
 
 
-@pytest.mark.parametrize("commit", PEER_RELEASES)
+@pytest.mark.parametrize("commit", CHECKPOINTING_RELEASES)
 def test_the_job_continues_exactly_once_and_in_order(broker, commit, tmp_path):
     topic, ids = create_input(broker, commit)
     waiting = unpack(commit, "kafka", tmp_path, ids) / "waiting"
@@ -37,7 +37,7 @@ def test_the_job_continues_exactly_once_and_in_order(broker, commit, tmp_path):
     assert not list(waiting.glob("*.arrow"))
 
 
-@pytest.mark.parametrize("commit", PEER_RELEASES[1:])
+@pytest.mark.parametrize("commit", CHECKPOINTING_RELEASES[1:])
 def test_a_commit_of_a_release_is_not_repeated(broker, commit, tmp_path):
     waiting = unpack(commit, "kafka", tmp_path, ["unused"]) / "waiting"
     record = json.loads(max(tmp_path.glob("state/job/log/*")).read_bytes().partition(b"\n")[2])

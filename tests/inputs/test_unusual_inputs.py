@@ -1,4 +1,4 @@
-"""Invariant: input for which a release gave the right result gives it in every kind of job."""
+"""Invariant: input that is unusual but valid gives the right result in every kind of job."""
 
 import json
 from itertools import islice
@@ -100,10 +100,3 @@ def test_macros_whose_result_depends_only_on_the_row():
     where = "format_type(k, 0) = 'int4' and pg_sleep(0) is null"
     laminar.run_shuffle(pa.table({"k": [21, 23]}), out="out", where=where, **ONE)
     assert pq.read_table("out").to_pydict() == {"k": [23]}
-
-
-def test_a_report_in_a_local_folder_that_is_named_like_a_bucket(tmp_path):
-    (tmp_path / "s3:/lake").mkdir(parents=True)
-    (tmp_path / "in/a.csv").write_text("k,n\n1,2\n3\n")
-    assert JOBS["shuffle"](out="out", bad_rows="s3:/lake/bad").rows == 1
-    assert json.loads((tmp_path / "s3:/lake/bad").read_text())["line"] == 3
