@@ -105,7 +105,7 @@ async def test_a_job_takes_a_path_as_its_store(kind, tmp_path):
 
     async with Node(NodeConfig("a")) as node:
         await Job(node, "job", ["a"], store=kind(tmp_path)).run(work)
-    assert laminar.open_store(tmp_path).list("job/")
+    assert laminar.open_store(tmp_path).names("job/")
 
 
 @pytest.mark.parametrize("kind", SETTINGS, ids=lambda kind: kind.__name__)
