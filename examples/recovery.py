@@ -26,7 +26,6 @@ from laminar import (
     KeyedState,
     Node,
     NodeConfig,
-    open_store,
 )
 
 NODES = ["lima", "oslo", "tokyo"]
@@ -73,7 +72,7 @@ async def work(name: str, folder: str, seed: str | None, parent: Connection) -> 
     async with Node(NodeConfig(name, seeds=(seed,) if seed else ())) as node:
         parent.send(node.local_addr)
         config = JobConfig(checkpoint_every_s=0.1)
-        await Job(node, "receipts", NODES, store=open_store(folder), config=config).run(add_up)
+        await Job(node, "receipts", NODES, store=folder, config=config).run(add_up)
     parent.send(sums.rows().to_pylist())
 
 

@@ -158,7 +158,8 @@ def _fits(value: Any, hint: Any) -> bool:
         # Other iterables may be consumed by a look at their items.
         if item_hint is object or not isinstance(value, Mapping | list | tuple | set):
             return True
-        items = value if kind is Mapping else {type(item): item for item in value}
+        # One item of each type is enough, and a list may have a number for each row.
+        items: Any = value if kind is Mapping else {type(item): item for item in value}
         if all(_fits(item, item_hint) for item in items.values()):
             return True
     return False

@@ -240,7 +240,7 @@ class KeyedStream:
         of that interval.
         """
         self._check_names(state)
-        schema = pa.schema(dict(state))
+        schema = pa.schema(dict(state))  # type: ignore[arg-type]
         delay_us = micros(min_delay, "min_delay")
         if timer is None and on_timer is None and not delay_us:
             return self._fold(steps.Custom(function, schema), name)

@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import Literal, get_args
 
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import check_not_collapsed
 from laminar.errors import ConfigError
 from laminar.io.read.plan import SourceFormat
-from laminar.storage.store_paths import check_not_collapsed
 from laminar.support.option_names import spell, spell_select
 
 

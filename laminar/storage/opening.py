@@ -6,11 +6,11 @@ import os
 from pathlib import Path
 
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import writable_place
 from laminar.errors import ConfigError
 from laminar.storage.cloud.object_store import ObjectStore
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
-from laminar.storage.store_paths import writable_place
 from laminar.support.paths import is_uri
 
 

@@ -49,10 +49,10 @@ from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.pruning import DistinctDictionaries
 from laminar.arrow.readers import reader_of
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import spill_folders
 from laminar.config.sizes import size_bytes
 from laminar.errors import ClosedError, ConfigError, ProtocolError, SpillError
 from laminar.partition.gather import gather_rows, ranges
-from laminar.storage.store_paths import spill_folders
 from laminar.support.forks import is_free, refuse_after_fork
 
 Folder: TypeAlias = str | os.PathLike[str]

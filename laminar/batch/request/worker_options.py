@@ -14,11 +14,12 @@ from dataclasses import dataclass, field, fields, replace
 from typing import TYPE_CHECKING, Any, Final, TypedDict, TypeVar, cast, get_args
 
 from laminar.batch.request.sizing import Sizing
+from laminar.config.places import spill_folders
 from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.hosting.clusters.resources import checked_resources
 from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
-from laminar.storage.store_paths import checked_store, spill_folders
+from laminar.storage.store_paths import checked_store
 from laminar.support.option_names import spell
 
 T = TypeVar("T")

@@ -16,12 +16,12 @@ from dataclasses import dataclass, field, replace
 import pyarrow as pa
 
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import writable_place
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sources import FixedSource, Item, Source
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read.plan import SourceFormat, Split
 from laminar.state.snapshot import Json
-from laminar.storage.store_paths import writable_place
 from laminar.support.paths import absolute_path, user_path
 
 

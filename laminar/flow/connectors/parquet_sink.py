@@ -25,6 +25,7 @@ import pyarrow as pa
 
 from laminar.batch.function_results.stream_features import with_feature_types
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import writable_place
 from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.kept_types import KeptTypes
@@ -66,7 +67,6 @@ from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, SegmentWriter
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
-from laminar.storage.store_paths import writable_place
 from laminar.support.paths import is_uri
 
 _log = logging.getLogger(__name__)

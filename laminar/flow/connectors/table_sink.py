@@ -16,6 +16,7 @@ from threading import Lock
 import pyarrow as pa
 
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import writable_place
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.output_check import OUTPUT_CHECK, CommitId
@@ -47,7 +48,6 @@ from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
-from laminar.storage.store_paths import writable_place
 
 
 class _Connection:

@@ -16,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from laminar.config.places import writable_place
 from laminar.errors import OutputError
 from laminar.flow.operators.grouping import Flags, Ints, group, where
 from laminar.flow.staging.sink import Commit, StagedSink
@@ -23,7 +24,6 @@ from laminar.io.location import display_name, location
 from laminar.io.read.sources import reason as reason_of
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.partition.gather import gather_rows
-from laminar.storage.store_paths import writable_place
 
 REASON: Final = "_error"
 """The column that is added to rejected rows."""

@@ -16,6 +16,7 @@ import pyarrow as pa
 from deltalake.exceptions import CommitFailedError
 from deltalake.transaction import AddAction, create_table_with_add_actions
 
+from laminar.config.places import check_not_collapsed
 from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.delta import schema as delta_schema
 from laminar.io.commit.delta.files import live_files, partition_of, removal_arguments
@@ -42,7 +43,6 @@ from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import azure_place
 from laminar.storage.cloud.clients import delta_options
-from laminar.storage.store_paths import check_not_collapsed
 from laminar.support.option_names import spell
 
 
