@@ -85,11 +85,9 @@ class AdminClient:
             return _decode(await self._body(response))
 
     @asynccontextmanager
-    async def watch(
-        self, path: str, method: str = "GET", /, **parameters: str
-    ) -> AsyncIterator[AsyncIterator[Any]]:
+    async def watch(self, path: str, /, **parameters: str) -> AsyncIterator[AsyncIterator[Any]]:
         """Stream the response's lines or server-sent events, each decoded from JSON."""
-        async with self._request(path, parameters, method) as response:
+        async with self._request(path, parameters) as response:
             yield self._lines(response)
 
     @asynccontextmanager

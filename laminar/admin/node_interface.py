@@ -10,7 +10,6 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from laminar.admin.statistics import NodeStatistics
-from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.gossip.member import Member
 from laminar.cluster.kv import ClusterKv
 from laminar.errors import LaminarError
@@ -26,9 +25,6 @@ class ServedNode(Protocol):
 
     @property
     def kv(self) -> ClusterKv: ...
-
-    @property
-    def gossip(self) -> GossipAgent: ...
 
     @property
     def metadata(self) -> MetadataStore: ...

@@ -114,7 +114,6 @@ async def _reverse_probe(config: NodeConfig, findings: Findings, timeout_s: floa
 def _run_details(config: NodeConfig, seconds: float) -> dict[str, Any]:
     return {
         "node": config.node,
-        "member": config.node,
         "addr": config.advertise or config.listen,
         "cluster": config.shuffle.cluster,
         "version": laminar.__version__,

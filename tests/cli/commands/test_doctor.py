@@ -49,7 +49,7 @@ def test_json_has_the_verdicts_and_the_view_of_each_node(gossips, tmp_path, caps
     found = json.loads(capsys.readouterr().out)
     assert found["verdicts"][-2]["level"] == ("ok" if gossips else "note")
     assert (found["cluster"], found["views"]) == ("blue", {"a": {"a": "alive"}})
-    assert found.keys() >= {"node", "member", "addr", "version", "seconds", "wrong"}
+    assert found.keys() >= {"node", "addr", "version", "seconds", "wrong"}
     assert found["verdicts"][0].keys() >= {"about", "what", "level", "text", "advice"}
 
 
