@@ -9,6 +9,7 @@ from datetime import timedelta
 
 import pyarrow.fs as pafs
 import pytest
+from obstore.exceptions import BaseError
 
 from laminar.io.library_errors import library_reason
 from laminar.io.read.listing import remote_names
@@ -40,8 +41,7 @@ def error_of_pyarrow():
 
 
 def error_of_obstore():
-    exceptions = pytest.importorskip("obstore.exceptions")
-    with pytest.raises((OSError, exceptions.BaseError)) as caught:
+    with pytest.raises((OSError, BaseError)) as caught:
         clients.open_obstore("s3://lake").get("file")
     return caught.value
 

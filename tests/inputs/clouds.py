@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from benchmarks.namespace import is_isolated
-from laminar.storage.cloud import conditional_reads, retries
+from laminar.storage.cloud import retries
 from tests import no_metadata
 from tests.storage import azurite, gcs_server
 from tests.storage.gcs_gateway import Gateway
@@ -78,8 +78,8 @@ class Azure:
     def uri(self, path):
         return f"az://{self.bucket}/{path}"
 
-    def put(self, key, data):
-        self._container.upload_blob(key, data, overwrite=True)
+    def put(self, key, data, **options):
+        self._container.upload_blob(key, data, overwrite=True, **options)
 
     def get(self, key):
         return self._container.download_blob(key).readall()
@@ -106,7 +106,6 @@ def _isolate(monkeypatch, home):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(home))
     monkeypatch.setattr(retries, "PAUSE_MAX_S", 0.01)
-    monkeypatch.setattr(conditional_reads, "PROBING_S", 600)
 
 
 @pytest.fixture

@@ -1,9 +1,11 @@
-"""Invariant: the Blob API gives what Arrow gives. Streams store the sizes and times of listings."""
+"""Invariant: obstore gives what Arrow gives. Streams store the sizes and times of listings."""
 
 import errno
 import io
 import random
 import re
+import traceback
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from pyarrow.fs import AzureFileSystem, FileSelector, FileType
@@ -11,11 +13,12 @@ from pyarrow.fs import AzureFileSystem, FileSelector, FileType
 from laminar.errors import InputError
 from laminar.io.read.listing import has_prefix, objects_below, remote_names
 from laminar.io.write.uploads import upload
-from laminar.storage.cloud import azure_files
+from laminar.storage.cloud import azure_blobs
 from laminar.storage.cloud.azure_account import arrow_options, azure_place
 from laminar.storage.cloud.clients import arrow_filesystem
 from tests.inputs.clouds import pytestmark
 from tests.storage.fast_clock import FastClock
+from tests.storage.relay import RESET
 
 __all__ = ["pytestmark"]
 
@@ -23,17 +26,10 @@ PARTS = ["a", "a b", "ü", "50%", "%41", "a+b", "a#b", "a?b", "[x]", "~'&<", "p=
 TIME = "<Last-Modified>Mon, 04 Jan 2021 00:00:00 GMT</Last-Modified>"
 
 
-@pytest.fixture(params=["urllib3", "no extra"])
-def transport(request, monkeypatch):
-    if request.param == "no extra":
-        monkeypatch.setattr(azure_files, "_transport", lambda: azure_files._send_unpooled)
-
-
 def described(infos):
     return sorted((it.path, it.type, it.is_file and (it.size, it.mtime_ns)) for it in infos)
 
 
-@pytest.mark.usefixtures("transport")
 @pytest.mark.parametrize("has_key", [False, True])
 def test_generated_blobs_are_listed_and_deleted(azure, azure_service, has_key, monkeypatch):
     def in_small_pages(request):
@@ -73,7 +69,7 @@ def test_an_upload_appears_whole_or_not_at_all(azure, size, monkeypatch):
                 return data
             raise OSError(errno.EIO, "the disk has failed")
 
-    monkeypatch.setattr(azure_files, "BLOCK_BYTES", 4)
+    monkeypatch.setattr(azure_blobs, "BLOCK_BYTES", 4)
     monkeypatch.setattr("laminar.io.write.uploads.COPY_BYTES", 2)
     upload(azure.uri("file"), io.BytesIO(data := bytes(range(size))))
     with pytest.raises(OSError, match="the disk has failed"):
@@ -84,33 +80,72 @@ def test_an_upload_appears_whole_or_not_at_all(azure, size, monkeypatch):
 def test_the_folders_of_a_hierarchical_account_are_not_files(azure):
     def blob(name, kind):
         properties = f"{TIME}<ResourceType>{kind}</ResourceType><Content-Length>0</Content-Length>"
-        return f"<Blob>{name}<Properties>{properties}</Properties></Blob>"
+        properties += "<Content-Type />"
+        return f"<Blob><Name>{name}</Name><Properties>{properties}</Properties></Blob>"
 
     def account(request):
+        query = parse_qs(urlsplit(request.target).query)
         if request.method == "DELETE":
             return "202 Accepted", b""
         if request.method == "HEAD":
-            is_folder = "/t?" in request.target
-            headers = f"x-ms-meta-hdi_isfolder: {is_folder}\r\nLast-Modified: {TIME[15:-16]}"
+            kind = "directory" if "/t?" in request.target else "file"
+            headers = f"x-ms-resource-type: {kind}\r\nETag: 1\r\nLast-Modified: {TIME[15:-16]}"
             return f"200 OK\r\n{headers}", b""
-        if "prefix=file" in request.target:
+        if query["prefix"] == ["file/"]:
             return "409 Conflict", b""
-        blobs = "".join(blob(f"<Name>t/{name}</Name>", "directory") for name in ("d", "d/e"))
-        blobs += blob('<Name Encoded="true">t/d/%EF%BF%BF</Name>', "file")
+        blobs = blob("t/d", "directory") + blob("t/d/e", "directory") + blob("t/d/f", "file")
+        if "delimiter" in query:
+            folder = "<BlobPrefix><Name>{}</Name></BlobPrefix>".format
+            children = {"t/": folder("t/d/"), "t/d/": folder("t/d/e/") + blob("t/d/f", "file")}
+            blobs = children.get(query["prefix"][0], "")
         return "200 OK", f"<EnumerationResults><Blobs>{blobs}</Blobs></EnumerationResults>".encode()
 
     azure.relay.intercept = account
     assert has_prefix(azure.uri("t"))
-    assert objects_below(azure.uri("t")) == {"d/\uffff": (0, 1_609_718_400 * 10**9)}
+    assert [request.method for request in azure.relay.requests] == ["HEAD"]
+    assert objects_below(azure.uri("t")) == {"d/f": (0, 1_609_718_400 * 10**9)}
     assert remote_names(azure.uri("t"), f"{azure.bucket}/file") == []
     files, path = arrow_filesystem(azure.uri("t"))
     files.delete_dir(path)
     deleted = [it.target for it in azure.relay.requests if it.method == "DELETE"]
     names = [re.search(f"{azure.bucket}/([^?]*)", target)[1] for target in deleted]
-    assert names == ["t/d/%EF%BF%BF", "t/d/e", "t/d", "t"]
+    assert names == ["t/d/e", "t/d/f", "t/d", "t"]
 
 
-@pytest.mark.usefixtures("transport")
+def test_the_placeholders_of_a_flat_account_are_not_files(azure):
+    for key in ("t/d.parquet", "t/hadoop"):
+        azure.put(key, b"", metadata={"hdi_isfolder": "true"})
+    for key in ("t/", "t/slash/", "t/d.parquet/a.csv", "t/empty", "t/_SUCCESS"):
+        azure.put(key, b"")
+    assert objects_below(azure.uri("t")).keys() == {"d.parquet/a.csv", "empty", "_SUCCESS"}
+    assert has_prefix(azure.uri("t/hadoop"))
+
+
+def test_a_folder_is_recognised_by_its_first_blob(azure):
+    for key in ("t/a", "t/b"):
+        azure.put(key, b"rows")
+    assert has_prefix(azure.uri("t"))
+    assert ["maxresults=1" in request.target for request in azure.relay.requests] == [False, True]
+
+
+def test_a_key_that_obstore_refuses_is_listed(azure):
+    for key in ("t/a\tb", "t/c"):
+        azure.put(key, b"rows")
+    assert objects_below(azure.uri("t")).keys() == {"a\tb", "c"}
+
+
+@pytest.mark.parametrize("response", [RESET, ("403 Forbidden", b""), ("302 Found", b"")])
+@pytest.mark.parametrize("method", ["get_file_info", "delete_file", "delete_dir"])
+def test_an_error_does_not_show_the_signature(azure, method, response):
+    azure.relay.intercept = lambda request: response
+    files, path = arrow_filesystem(azure.uri("t"))
+    with pytest.raises(OSError, match=r"sending request|Azure Error|redirect") as caught:
+        getattr(files, method)(path)
+    signature = azure.connection("racwdl").partition("sig=")[2]
+    shown = "".join(traceback.format_exception(caught.value))
+    assert max(re.split("%..|/", signature), key=len) not in shown
+
+
 @pytest.mark.parametrize("page", [b"", b"<html>Blocked</html>", b"<EnumerationResults><Blobs>"])
 def test_another_page_is_not_an_empty_listing(azure, page, monkeypatch):
     FastClock(monkeypatch)
@@ -124,13 +159,3 @@ def test_a_missing_bucket_is_named(cloud, azure_service, monkeypatch):
     for path in ("", "in"):
         with pytest.raises(InputError, match="the bucket does not exist"):
             has_prefix(cloud.uri(path).replace(cloud.bucket, "missing"))
-
-
-def test_arrow_lists_where_python_does_not_trust_the_certificate(azure, monkeypatch):
-    def refuse(*_, **__):
-        raise OSError("error sending request to acme: [SSL: CERTIFICATE_VERIFY_FAILED]")
-
-    monkeypatch.setattr(azure_files, "_untrusted_endpoints", set())
-    monkeypatch.setattr(azure_files, "_transport", lambda: refuse)
-    azure.put("t/file", b"rows")
-    assert list(objects_below(azure.uri("t"))) == ["file"]

@@ -41,11 +41,6 @@ from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.object_store import ObjectStore
 ObjectStore(sys.argv[1]).create("copy", open_bucket(sys.argv[1]).read("file"))
 """
-READ_FILE = """
-import sys
-from laminar.io.read.access.input_file import InputFile
-sys.stdout.buffer.write(InputFile(sys.argv[1]).tail)
-"""
 
 
 def checkpoint(cloud):
@@ -67,6 +62,14 @@ def scan(cloud):
 def listing(cloud):
     cloud.put("t/file", b"rows")
     assert list(objects_below(cloud.uri("t"))) == ["file"]
+
+
+def staging(cloud):
+    folder = StagedFolder(cloud.uri("staged"))
+    folder.replace("file", b"rows")
+    assert folder.names() == ["file"]
+    folder.delete(["file", "missing"])
+    assert not cloud.names("staged")
 
 
 def table(cloud):
@@ -166,10 +169,8 @@ def test_a_service_account_needs_no_issuer(google, status, is_named, monkeypatch
         monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(file))
     google.relay.intercept = intercept
     checkpoint(google)
-    google.put("file", b"rows")
-    # Arrow holds the GIL during a request for a file, so it cannot share the relay's process.
-    read = subprocess.check_output([sys.executable, "-c", READ_FILE, google.uri("file")])
-    assert read == b"rows"
+    scan(google)
+    output(google)
 
 
 @pytest.mark.parametrize("value", ["true", "True", "1", "yes", "ON"])
@@ -265,10 +266,10 @@ def login(azure, monkeypatch, tmp_path):
 def test_az_login_reaches_checkpoints_and_delta_and_is_renewed(azure, login, monkeypatch):
     FastClock(monkeypatch)
     login("first")
-    for use in (checkpoint, scan, append, append):
+    for use in (checkpoint, scan, staging, append, append):
         use(azure)
     opened = table(azure)
-    for use in (checkpoint, scan, table):
+    for use in (checkpoint, scan, staging, table):
         login(use.__name__)
         use(azure)
     opened.load(0)

@@ -15,7 +15,6 @@ from laminar.io.read.listing import has_prefix, list_uri
 from laminar.storage.cloud import conditional_reads
 from laminar.storage.cloud.conditional_reads import conditional_object
 from tests.inputs.clouds import Google, parquet, pytestmark
-from tests.inputs.test_store_faults import failing_first
 from tests.query.workers import run
 
 __all__ = ["pytestmark"]
@@ -32,7 +31,7 @@ for filesystem, path in map(arrow_filesystem, sys.argv[1:]):
 @pytest.fixture(params=["obstore", "Arrow"])
 def client(request, monkeypatch):
     if request.param == "Arrow":
-        monkeypatch.setattr(conditional_reads, "find_spec", lambda _: None)
+        monkeypatch.setattr(conditional_reads, "claim_obstore", lambda: False)
     return request.param
 
 
@@ -100,19 +99,14 @@ def test_odd_keys_are_read_also_from_the_root(cloud, client):
     assert total(cloud.uri("")) == total(cloud.uri("odd")) == (1 << len(names)) - 1
 
 
-def test_arrow_reads_where_obstore_is_refused(cloud):
+def test_an_emulator_without_the_xml_api_of_google_is_explained(google):
     def intercept(request):
-        return ("403 Forbidden", b"") if "object_store" in request.headers["user-agent"] else None
+        return None if request.target.startswith(("/storage/", "/token")) else ("404 No", b"")
 
-    cloud.put("t/0.parquet", parquet(id=[7]))
-    cloud.relay.intercept = intercept
-    assert conditional_object(cloud.uri("t/0.parquet")) is None
-
-
-def test_lost_requests_do_not_leave_the_reads_to_arrow(google):
     google.put("file", b"rows")
-    google.relay.intercept = failing_first("lost response")
-    assert conditional_object(google.uri("file")) is not None
+    google.relay.intercept = intercept
+    with pytest.raises(OSError, match="set CLOUD_STORAGE_EMULATOR_ENDPOINT=http://127"):
+        InputFile(google.uri("file")).last(1)
 
 
 def test_google_may_change_the_format_of_its_tags(google):
@@ -138,7 +132,7 @@ def test_a_listing_of_google_has_all_pages(google):
         return None if "pageToken" in request.target else ("200 OK", json.dumps(page).encode())
 
     google.put("t/a", b"a")
-    assert conditional_object(google.uri("t/a"))
+    assert conditional_object(google.uri("t/a")).version().size == 1  # gets a token
     google.relay.intercept = paged
     assert list(dict(conditional_object(google.uri("t")).below())) == [f"{google.bucket}/t/a"]
 
@@ -156,6 +150,9 @@ def test_variables_of_other_tools_do_not_redirect_a_read(cloud, monkeypatch):
         monkeypatch.setenv(name, "other")
     for name in ("GOOGLE_BASE_URL", "AZURE_ENDPOINT"):
         monkeypatch.setenv(name, f"{cloud.relay.url}/other")
+    monkeypatch.setenv("AZURE_STORAGE_ACCESS_KEY", "b3RoZXI=")
+    monkeypatch.setenv("AZURE_SKIP_SIGNATURE", "true")
     cloud.put("file", b"rows")
     assert conditional_object(cloud.uri("file")) is not None
+    assert InputFile(cloud.uri("file")).tail == b"rows"
     assert not any("/other" in request.target for request in cloud.relay.requests)

@@ -5,7 +5,11 @@ says such credentials cannot do. Each location is a whole prefix, so nothing abo
 """
 
 import json
+import multiprocessing
 import re
+import subprocess
+import sys
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -22,7 +26,6 @@ from laminar.io.read.discovery import find_sources
 from laminar.io.read.listing import has_prefix
 from laminar.io.write.block_files import block_folder, write_block
 from laminar.repartition.coordinator.job import run_job
-from laminar.storage.cloud import azure_files, conditional_reads
 from tests.inputs.clouds import parquet, pytestmark
 from tests.inputs.readers import Stream, poll_at_once
 from tests.interop.servers import requires
@@ -167,12 +170,42 @@ def test_a_whole_bucket_is_read_without_its_properties(cloud):
     assert not guarded.excessive
 
 
-def test_listing_needs_no_extra(store, monkeypatch):
-    monkeypatch.setattr(conditional_reads, "find_spec", lambda _: None)
-    monkeypatch.setattr(azure_files, "_transport", lambda: azure_files._send_unpooled)
+WITHOUT_EXTRAS = """
+import sys
+sys.modules.update(dict.fromkeys(["azure", "botocore", "google.auth", "urllib3"]))
+from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.discovery import find_sources
+print([InputFile(file.name).tail[-4:] for file in find_sources(sys.argv[1:])])
+"""
+
+
+def test_reading_needs_no_extra(store):
     store.allow("in", may_write=False)
-    wanted = [store.uri(f"in/day={day}/a.parquet") for day in (1, 2)]
-    assert [file.name for file in find_sources([store.uri("in")])] == wanted
+    output = subprocess.check_output([sys.executable, "-c", WITHOUT_EXTRAS, store.uri("in")])
+    assert output.decode().strip() == str([b"PAR1"] * 2)
+
+
+def listed(uri):
+    return [file.name for file in find_sources([uri])]
+
+
+def staged(uri):
+    with block_folder(uri) as folder:
+        return len(listed(write_block(pa.table({"id": [7]}), folder=folder)))
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
+def test_a_fork_needs_no_other_permissions_on_azure(azure):
+    guarded = Guarded(azure, ("403 Forbidden", b""))
+    guarded.allow("in", "staging")
+    azure.put("in/a.parquet", parquet(id=[1]))
+    assert listed(azure.uri("in")) == [azure.uri("in/a.parquet")]  # starts the threads of obstore
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        assert pool.submit(listed, azure.uri("in")).result() == [azure.uri("in/a.parquet")]
+        assert "not found" in str(pool.submit(listed, azure.uri("in/none")).exception())
+        assert pool.submit(staged, azure.uri("staging")).result() == 1
+    assert not azure.names("staging")
+    assert not guarded.excessive
 
 
 async def test_an_output_is_resumed_and_overwritten(store):

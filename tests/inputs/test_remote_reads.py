@@ -69,16 +69,14 @@ def test_both_clients_find_the_same_files_under_odd_keys(lake):
 
 
 @pytest.mark.parametrize("path", PATHS)
-@pytest.mark.parametrize("cause", ["not installed", "refused"])
-def test_arrow_reads_where_obstore_cannot_and_notices_a_change(lake, monkeypatch, path, cause):
+def test_arrow_reads_in_a_fork_and_notices_a_change(lake, monkeypatch, path):
     def intercept(request):
         if is_changing and reads_rows(request):
             lake.put(2, 0)
         is_refused = "object_store" in request.headers["user-agent"]
         return ("403 Forbidden", b"") if is_refused else None
 
-    if cause == "not installed":
-        monkeypatch.setattr(conditional_reads, "find_spec", lambda _: None)
+    monkeypatch.setattr(conditional_reads, "claim_obstore", lambda: False)
     lake.relay.intercept, is_changing = intercept, False
     assert lake.total(path) == TOTAL
     is_changing = True

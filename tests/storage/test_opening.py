@@ -1,7 +1,5 @@
 """The values that ``open_store`` accepts."""
 
-import sys
-
 import pytest
 
 from laminar.errors import ConfigError
@@ -20,15 +18,6 @@ def test_a_store_is_returned_unchanged(tmp_path):
     assert open_store(store) is store
 
 
-def test_a_bucket_requires_obstore(monkeypatch):
-    monkeypatch.setitem(sys.modules, "obstore", None)
-    with pytest.raises(
-        ConfigError, match=r"s3://bucket requires the extra `objects`: pip install .*'obstore"
-    ):
-        open_store("s3://bucket")
-
-
 def test_an_unknown_scheme_is_refused():
-    pytest.importorskip("obstore")
     with pytest.raises(ConfigError, match="ftp://host is not a valid store"):
         open_store("ftp://host")

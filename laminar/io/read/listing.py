@@ -21,7 +21,7 @@ from laminar.errors import InputError
 from laminar.io.naming import DELTA_LOG, SUCCESS
 from laminar.io.read.sources import locate, on_filesystem, reason
 from laminar.storage.cloud.conditional_object import ConditionalObject
-from laminar.storage.cloud.conditional_reads import conditional_object
+from laminar.storage.cloud.conditional_reads import in_read_bucket
 from laminar.storage.cloud.failures import by_words, is_denied
 from laminar.storage.cloud.request_threads import SMALL_REQUESTS_AT_ONCE, RequestThreads
 from laminar.storage.cloud.retries import is_reached, with_retries
@@ -223,7 +223,7 @@ def _tagged_listing(uri: str) -> FixedListing | None:
         return True
 
     try:
-        if (found := conditional_object(uri, may_decide=False)) is None:
+        if (found := in_read_bucket(uri)) is None:
             return None
         with closing(RequestThreads(1)) as thread:
             exists = thread.submit(is_object, found)

@@ -218,8 +218,8 @@ def _open(place: StoreFolder) -> tuple[FolderStore | ObjectStore | BucketStore, 
 @lru_cache(OPEN_BUCKETS_MAX)
 def _open_bucket(uri: str, _context: object) -> ObjectStore | BucketStore:
     from laminar.storage.cloud.bucket_store import BucketStore
-    from laminar.storage.cloud.clients import claim_obstore
     from laminar.storage.cloud.object_store import ObjectStore
+    from laminar.storage.cloud.obstore_clients import claim_obstore
 
     # In a forked process, obstore would wait forever for the threads of the parent.
     return ObjectStore(uri) if claim_obstore() else BucketStore(uri)

@@ -7,7 +7,6 @@ identity as the SDK that uploads. Each of them alone would ignore some settings.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -17,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
-from laminar.errors import ConfigError, StoreError
+from laminar.errors import ConfigError
 from laminar.storage.cloud.aws_settings import (
     CREDENTIALS,
     ENDPOINT,
@@ -31,17 +30,21 @@ from laminar.storage.cloud.azure_account import (
     azure_settings,
     needs_azure_token,
 )
-from laminar.storage.cloud.environment import client_context, is_installed
-from laminar.storage.cloud.gcs_settings import gcs_settings, is_anonymous, needs_google_token
+from laminar.storage.cloud.environment import client_context
+from laminar.storage.cloud.gcs_settings import gcs_settings, needs_google_token
+from laminar.storage.cloud.obstore_clients import (
+    CLIENTS_MAX,
+    NO_RETRIES,
+    claim_obstore,
+    serves_azure,
+)
 from laminar.storage.cloud.tokens import (
     azure_token,
     forget_tokens,
     provide_aws_credentials,
     provide_azure_token,
     provide_google_token,
-    provide_no_token,
 )
-from laminar.support.forks import is_fork
 from laminar.support.redaction import with_escaped_password, without_secrets
 
 if TYPE_CHECKING:
@@ -52,9 +55,6 @@ ALIASES: Final = {"s3a": "s3", "gcs": "gs"}
 BUCKET_SCHEMES: Final = tuple(f"{scheme}://" for scheme in ("s3", "gs", *ALIASES, *AZURE_SCHEMES))
 _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 
-_KEY_SETTINGS: Final = ("aws_access_key_id", "azure_storage_account_key", "azure_storage_sas_key")
-
-CLIENTS_MAX: Final = 32
 _TIMEOUTS_S: Final[dict[str, Any]] = {"connect_timeout": 5, "request_timeout": 30}
 """By default, a response that pauses for three seconds counts as lost."""
 
@@ -84,19 +84,6 @@ _ICEBERG_NAMES: Final = {
     "dfs_storage_scheme": "adls.dfs-storage-scheme",
 }
 
-_obstore_pids: set[int] = set()
-
-
-def _note_inherited_obstore() -> None:
-    """In a fork: the parent's own code may have used ``obstore``, without a claim."""
-    if "obstore" in sys.modules:
-        _obstore_pids.add(os.getppid())
-
-
-os.register_at_fork(after_in_child=_note_inherited_obstore)
-if is_fork():  # before this module was imported
-    _note_inherited_obstore()
-
 
 class S3Address(NamedTuple):
     """An object, and the settings of its bucket, which include the region."""
@@ -124,11 +111,9 @@ def arrow_filesystem(uri: str) -> tuple[pafs.FileSystem, str]:
     A process keeps one client for each store, until its credentials change: call this for each
     attempt. An S3 client leaves all retries to :mod:`.retries`.
     """
-    if _is_azure(uri):
-        from laminar.storage.cloud.azure_files import is_usable  # loads Arrow
-
+    if is_azure(uri):
         place = azure_place(uri)
-        kind = "blobs" if is_usable(place) else "az"
+        kind = "blobs" if serves_azure(place) else "az"
         account = (("account", replace(place, container="", path="")),)
         return _client(kind, account, client_context()), f"{place.container}/{place.path}"
     root, bucket, key = divided(uri)
@@ -203,12 +188,6 @@ def _from_uri(uri: str) -> tuple[pafs.FileSystem, str]:
         raise type(error)(without_secrets(str(error))) from None
 
 
-def claim_obstore() -> bool:
-    """Record that this process uses ``obstore``; False in a fork, which lacks its threads."""
-    _obstore_pids.add(os.getpid())
-    return len(_obstore_pids) == 1
-
-
 def open_obstore(uri: str) -> Any:
     """The ``obstore`` store of ``uri``; it refreshes temporary credentials."""
     from obstore.store import from_url
@@ -227,40 +206,17 @@ def open_obstore(uri: str) -> Any:
     options: dict[str, Any] = {
         "config": settings or None,
         "client_options": {"allow_http": True} if http else None,
-        "retry_config": {"max_retries": 0} if uri.lower().startswith(BUCKET_SCHEMES) else None,
-        "credential_provider": credential_provider(uri, {})
-        if is_temporary
-        else token_provider(uri),
+        "retry_config": NO_RETRIES if uri.lower().startswith(BUCKET_SCHEMES) else None,
+        "credential_provider": provide_aws_credentials if is_temporary else token_provider(uri),
     }
     return from_url(_plain(uri), **options)
 
 
-def credential_provider(uri: str, settings: dict[str, str]) -> Callable[[], Any] | None:
-    """The provider that gives ``obstore`` the identity that Arrow and the service's SDK use.
-
-    None if ``settings`` or the environment have the key itself. Raises
-    :class:`~laminar.errors.StoreError` if the SDK that would find the credentials is missing.
-    """
-    if _is_gcs(uri):
-        return provide_no_token if is_anonymous(uri) else provide_google_token
-    if not settings.keys().isdisjoint(_KEY_SETTINGS):
-        return None
-    if _is_azure(uri):
-        sdk, provider = "azure.identity", provide_azure_token
-    elif os.environ.get("AWS_ACCESS_KEY_ID"):
-        return None
-    else:
-        sdk, provider = "botocore", provide_aws_credentials
-    if not is_installed(sdk):
-        raise StoreError(f"without {sdk}, only Arrow can look for credentials")
-    return provider
-
-
 def token_provider(uri: str) -> Callable[[], Any] | None:
     """The provider for a store on Google or Azure, unless ``obstore`` finds the identity itself."""
-    on_azure = is_azure_account(uri) and needs_azure_token(azure_place(uri))
-    on_google = _is_gcs(uri) and needs_google_token(uri)
-    return credential_provider(uri, {}) if on_azure or on_google else None
+    if is_azure_account(uri) and needs_azure_token(azure_place(uri)):
+        return provide_azure_token
+    return provide_google_token if _is_gcs(uri) and needs_google_token(uri) else None
 
 
 def delta_options(location: str) -> dict[str, Any]:
@@ -282,7 +238,7 @@ def delta_options(location: str) -> dict[str, Any]:
 
 def iceberg_properties(uri: str) -> dict[str, str]:
     """File I/O properties of ``pyiceberg`` for ``uri``; defaults for those of its catalog."""
-    if _is_azure(uri):
+    if is_azure(uri):
         settings = arrow_options(azure_place(uri))
     elif _is_gcs(uri):
         settings = gcs_settings(uri)
@@ -320,7 +276,7 @@ def _is_overridden(settings: dict[str, str]) -> bool:
 def is_azure_account(uri: str) -> bool:
     """Whether ``uri`` is on Azure, and ``obstore`` and ``deltalake`` are not set to an emulator."""
     emulator = os.environ.get("AZURE_STORAGE_USE_EMULATOR", "").lower()
-    return _is_azure(uri) and emulator not in ("true", "1", "yes", "y", "on")
+    return is_azure(uri) and emulator not in ("true", "1", "yes", "y", "on")
 
 
 def _temporary_credentials(uri: str) -> dict[str, str]:
@@ -340,7 +296,8 @@ def _region(bucket: str) -> str:
     return pafs.resolve_s3_region(bucket)
 
 
-def _is_azure(uri: str) -> bool:
+def is_azure(uri: str) -> bool:
+    """Whether ``uri`` has a scheme of Azure."""
     scheme, separator, _ = uri.partition("://")
     return bool(separator) and scheme.lower() in AZURE_SCHEMES
 

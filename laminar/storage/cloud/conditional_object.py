@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from laminar.storage.cloud.obstore_clients import noting_certificate
+
 
 class Version(NamedTuple):
     """Identifies the content of an object. The entity tag is empty if the store has none."""
@@ -19,16 +21,12 @@ class ConditionalObject:
     ``store`` returns the client, with current credentials.
     """
 
-    def __init__(self, bucket: str, key: str, store: Callable[[], Any]) -> None:
-        self.bucket, self.key, self._store = bucket, key, store
+    def __init__(self, endpoint: str, bucket: str, key: str, store: Callable[[], Any]) -> None:
+        self.endpoint, self.bucket, self.key, self._store = endpoint, bucket, key, store
 
     def version(self) -> Version:
         """The current version. Its tag is the one that Arrow reports, because tags are stored."""
         return version_of(self._call(lambda store, key: store.head(key)))
-
-    def probe(self) -> None:
-        """Raise unless this object can be read."""
-        self.version()
 
     def tail(self, size: int) -> tuple[Version, memoryview] | None:
         """The current version and the last ``size`` bytes, if one request gives both."""
@@ -68,10 +66,11 @@ class ConditionalObject:
     def _call(self, request: Any) -> Any:
         from obstore.exceptions import BaseError
 
-        try:
-            return request(self._store(), self.key)
-        except (BaseError, ValueError) as error:
-            raise OSError(str(error)) from error
+        with noting_certificate(self.endpoint):
+            try:
+                return request(self._store(), self.key)
+            except (BaseError, ValueError) as error:
+                raise OSError(str(error)) from error
 
 
 class S3Object(ConditionalObject):

@@ -1,43 +1,41 @@
-"""Chooses ``obstore`` for reads, because it can make a read conditional on the object's version.
+"""Reads objects with ``obstore``, because it can make a read conditional on the object's version.
 
 Arrow cannot, and needs a HEAD request before and after each read instead. It remains the client
-where ``obstore`` is missing or does not reach the store, as the first object of a bucket shows.
+for a fork, and for the addresses, keys and credentials that only it understands.
 """
 
 from __future__ import annotations
 
 import os
 import re
-import time
-from contextlib import suppress
-from functools import lru_cache, partial
-from importlib.util import find_spec
+from functools import cache, lru_cache, partial
 from threading import Lock
 from typing import Any, Final
 from urllib.parse import parse_qs
 
 from laminar.errors import StoreError
-from laminar.storage.cloud.azure_account import azure_place, azure_settings
-from laminar.storage.cloud.clients import (
-    CLIENTS_MAX,
-    arrow_filesystem,
-    claim_obstore,
-    credential_provider,
-    divided,
-    is_azure_account,
-    obstore_agrees,
-    s3_address,
-    service_of,
-)
+from laminar.storage.cloud.aws_settings import CREDENTIALS, ENDPOINT
+from laminar.storage.cloud.azure_account import AzurePlace, azure_place
+from laminar.storage.cloud.clients import divided, is_azure, obstore_agrees, s3_address, service_of
 from laminar.storage.cloud.conditional_object import ConditionalObject, S3Object
 from laminar.storage.cloud.environment import client_context, is_installed
-from laminar.storage.cloud.failures import Failure, by_words
 from laminar.storage.cloud.gcs_object import GcsObject
-from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint
-from laminar.storage.cloud.tokens import TokenError
-
-_ODD_KEY: Final = re.compile(r"(^|/)\.{0,2}(/|$)|[\x00-\x1f\x7f]")
-"""``obstore`` refuses or changes such a key."""
+from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
+from laminar.storage.cloud.obstore_clients import (
+    CLIENTS_MAX,
+    ODD_KEY,
+    azure_config,
+    claim_obstore,
+    client,
+    client_options,
+    is_trusted,
+    serves_azure,
+)
+from laminar.storage.cloud.tokens import (
+    provide_aws_credentials,
+    provide_google_token,
+    provide_no_token,
+)
 
 _GCS_OPTIONS: Final = {
     "endpoint_override",
@@ -49,106 +47,109 @@ _GCS_OPTIONS: Final = {
 _GCS_EMULATORS: Final = ("CLOUD_STORAGE_EMULATOR_ENDPOINT", "CLOUD_STORAGE_TESTBENCH_ENDPOINT")
 """Only Arrow follows these variables."""
 
-_STORE_OPTIONS: Final[dict[str, Any]] = {
-    "client_options": {
-        "allow_http": True,
-        "connect_timeout": "5s",
-        "read_timeout": "30s",
-        "timeout": "1h",
-    },
-    "retry_config": {"max_retries": 0},
-}
+_SPECIAL_BUCKET: Final = re.compile(r"(--\w+-s3|\.mrap)$")
+_SPECIAL_REGION: Final = re.compile(r"cn-|eusc-|\w+-iso")
+"""Such buckets and regions of AWS have host names that only Arrow knows."""
 
-PROBES_MAX: Final = 5
-PROBING_S: Final = 3.0
-"""A few lost requests must not leave all reads to Arrow, and a blocked client must not delay it."""
-
-_decisions: dict[object, bool] = {}
-"""By service and bucket: whether ``obstore`` reaches it."""
-
-_deciding = Lock()
+_read_buckets: set[object] = set()
+_looking_for_credentials = Lock()
 
 
-def conditional_object(uri: str, *, may_decide: bool = True) -> ConditionalObject | None:
-    """None if Arrow must read ``uri``. Deciding takes a request, and may raise ``OSError``."""
-    found = _candidate(uri)
-    if found is None or _ODD_KEY.search(found.key):
+def conditional_object(uri: str) -> ConditionalObject | None:
+    """The object to read; None if Arrow must read ``uri``."""
+    if found := _object(uri):
+        _read_buckets.add((service_of(uri), found.bucket))
+    return found
+
+
+def in_read_bucket(uri: str) -> ConditionalObject | None:
+    """:func:`conditional_object`, but None until this process has read from the bucket."""
+    found = _object(uri) if _read_buckets else None
+    return found if found and (service_of(uri), found.bucket) in _read_buckets else None
+
+
+def _object(uri: str) -> ConditionalObject | None:
+    if not claim_obstore():
         return None
-    bucket = service_of(uri), found.bucket
-    if bucket not in _decisions and may_decide:
-        with _deciding:
-            if bucket not in _decisions:
-                _decisions[bucket] = _is_usable() and _reaches(found, uri)
-    return found if _decisions.get(bucket) else None
+    if is_azure(uri):
+        found = _on_azure(azure_place(uri))
+    else:
+        found = _on_google(uri) if divided(uri)[0].startswith("gs://") else _on_s3(uri)
+    return found if found and is_trusted(found.endpoint) and not ODD_KEY.search(found.key) else None
 
 
-def _candidate(uri: str) -> ConditionalObject | None:
-    """None if ``obstore`` might reach another object than Arrow does."""
-    if is_azure_account(uri):
-        place = azure_place(uri)
-        settings = azure_settings(place) | {"azure_storage_endpoint": place.url}
-        store = partial(_store, uri, f"az://{place.container}", settings)
-        return ConditionalObject(place.container, place.path, store)
+def _on_azure(place: AzurePlace) -> ConditionalObject | None:
+    def store() -> Any:
+        return client(f"az://{place.container}", azure_config(place), client_options(place.url))
+
+    found = ConditionalObject(place.url, place.container, place.path, store)
+    return found if serves_azure(place) else None
+
+
+def _on_google(uri: str) -> ConditionalObject | None:
     root, bucket, key = divided(uri)
-    if root.startswith("gs://"):
-        is_known = parse_qs(root.partition("?")[2]).keys() <= _GCS_OPTIONS
-        if not is_known or any(map(os.environ.get, _GCS_EMULATORS)) or not _has_google_libraries():
-            return None
-        settings = {"google_base_url": gcs_endpoint(root) or DEFAULT_ENDPOINT}
-        return GcsObject(root, bucket, key, partial(_store, root, f"gs://{bucket}", settings))
+    is_known = parse_qs(root.partition("?")[2]).keys() <= _GCS_OPTIONS
+    if not is_known or any(map(os.environ.get, _GCS_EMULATORS)) or not _has_google_libraries():
+        return None
+    endpoint = gcs_endpoint(root) or DEFAULT_ENDPOINT
+    provider = provide_no_token if is_anonymous(root) else provide_google_token
+
+    def store() -> Any:
+        provider()
+        return client(f"gs://{bucket}", {"base_url": endpoint}, client_options(endpoint), provider)
+
+    return GcsObject(root, endpoint, bucket, key, store)
+
+
+def _on_s3(uri: str) -> ConditionalObject | None:
     address = s3_address(uri)
     if address is None or not obstore_agrees(address.settings):
         return None
-    return S3Object(bucket, key, partial(_store, root, f"s3://{bucket}", address.settings))
+    bucket, key, settings = address
+    is_special = _SPECIAL_BUCKET.search(bucket) or _SPECIAL_REGION.match(settings["aws_region"])
+    if is_special and ENDPOINT not in settings:
+        return None
+    if "aws_access_key_id" in settings:
+        provider = _fixed_credentials(*map(settings.get, CREDENTIALS))
+    elif os.environ.get("AWS_ACCESS_KEY_ID"):
+        provider = None
+    elif _has_aws_credentials():
+        provider = provide_aws_credentials  # obstore would ask the instance, even if disabled
+    else:
+        return None
+    config = {name: value for name, value in settings.items() if name in (ENDPOINT, "aws_region")}
 
+    def store() -> Any:
+        if provider:
+            provider()
+        return client(f"s3://{bucket}", config, client_options(""), provider)
 
-@lru_cache(maxsize=1)
-def _has_google_libraries() -> bool:
-    return is_installed("google.auth") and is_installed("urllib3")
-
-
-def _is_usable() -> bool:
-    return claim_obstore() and find_spec("obstore") is not None
-
-
-def _reaches(found: ConditionalObject, uri: str) -> bool:
-    """The clients differ in proxies, certificates and special endpoints."""
-    with suppress(OSError, StoreError):
-        found.probe()
-        return True
-    filesystem, path = arrow_filesystem(uri)
-    # Raises if the object or the store is at fault. On Google, close() would request all of it.
-    filesystem.open_input_file(path)
-    deadline = time.monotonic() + PROBING_S
-    for _ in range(PROBES_MAX):
-        try:
-            found.probe()
-        except TokenError:  # Arrow signs a service account's tokens without asking an issuer
-            break
-        except (OSError, StoreError) as error:
-            failure = by_words(error)
-            if failure is Failure.BUSY:
-                raise
-            if failure is not Failure.UNREACHABLE or time.monotonic() > deadline:
-                break
-        else:
-            return True
-    return False
-
-
-def _store(uri: str, url: str, settings: dict[str, str]) -> Any:
-    """The client for the bucket ``url``, with the identity that Arrow has for ``uri``."""
-    # Without a provider, obstore would ask the instance, even where that is disabled.
-    if provider := credential_provider(uri, settings):
-        provider()
-    return _cached_store(url, tuple(settings.items()), provider, client_context())
+    return S3Object(settings.get(ENDPOINT, ""), bucket, key, store)
 
 
 @lru_cache(CLIENTS_MAX)
-def _cached_store(
-    url: str, settings: tuple[tuple[str, str], ...], provider: Any, _context: object
-) -> Any:
-    from obstore.store import from_url
+def _fixed_credentials(key: str, secret: str | None, token: str | None) -> Any:
+    """Given as settings, they would be mixed with the session token of the environment."""
+    return partial(dict, access_key_id=key, secret_access_key=secret, token=token, expires_at=None)
 
-    config: Any = {name: value for name, value in settings if not name.endswith("allow_http")}
-    return from_url(url, config=config, credential_provider=provider, **_STORE_OPTIONS)
+
+def _has_aws_credentials() -> bool:
+    """If not, Arrow looks for them, and reads a public bucket without any."""
+    with _looking_for_credentials:  # all threads must agree on the client that has read
+        return _finds_aws_credentials(client_context())
+
+
+@lru_cache(CLIENTS_MAX)
+def _finds_aws_credentials(_context: object) -> bool:
+    if not is_installed("botocore"):
+        return False
+    try:
+        provide_aws_credentials()
+    except StoreError:
+        return False
+    return True
+
+
+@cache
+def _has_google_libraries() -> bool:
+    return is_installed("google.auth") and is_installed("urllib3")

@@ -18,35 +18,39 @@ from urllib.parse import quote, urlencode
 from laminar.errors import InputError
 from laminar.storage.cloud.conditional_object import ConditionalObject, Version, version_of
 from laminar.storage.cloud.failures import by_words
-from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, gcs_endpoint, is_anonymous
+from laminar.storage.cloud.gcs_settings import is_anonymous
+from laminar.storage.cloud.obstore_clients import noting_certificate
 from laminar.storage.cloud.tokens import google_headers
 from laminar.support.varint import encode_varint
-
-_tagging_downloads: set[str] = set()
-"""The buckets whose downloads from the JSON API were seen to have the tag of the metadata."""
 
 
 class GcsObject(ConditionalObject):
     """See :class:`.ConditionalObject`. ``root`` is the URI of the bucket, with its options."""
 
-    def __init__(self, root: str, bucket: str, key: str, store: Callable[[], Any]) -> None:
-        super().__init__(bucket, key, store)
+    def __init__(
+        self, root: str, endpoint: str, bucket: str, key: str, store: Callable[[], Any]
+    ) -> None:
+        super().__init__(endpoint, bucket, key, store)
         self._root = root
 
     def version(self) -> Version:
         """See :meth:`.ConditionalObject.version`."""
         return _version(self._resource())
 
-    def probe(self) -> None:
-        """Both APIs must answer."""
-        version = self.version()
-        self._get({"range": (0, 1)} if version.size else {})
-        if (response := self._tail(1)) and response[0] == version:
-            _tagging_downloads.add(self._root)
-
     def tail(self, size: int) -> tuple[Version, memoryview] | None:
-        """See :meth:`.ConditionalObject.tail`."""
-        return self._tail(size) if self._root in _tagging_downloads else None
+        """None for any other response than a range; :meth:`version` then reports the cause."""
+        response = self._send(f"/{quote(self.key, safe='')}?alt=media", Range=f"bytes=-{size}")
+        headers = response.headers
+        total = headers.get("Content-Range", "").rpartition("/")[2]
+        if response.status != HTTPStatus.PARTIAL_CONTENT or not total.isdigit():
+            return None
+        # A public object can come from a cache, which may have an earlier generation.
+        if len(response.data) != min(size, int(total)) or headers.get("Age", "0") != "0":
+            return None
+        tag = headers.get("ETag", "").strip('"')
+        if not names_generation(tag, headers.get("x-goog-generation")):  # not that of the metadata
+            return None
+        return Version(int(total), tag), memoryview(response.data)
 
     def read(self, wanted: range, version: Version) -> memoryview | None:
         """See :meth:`.ConditionalObject.read`."""
@@ -56,6 +60,11 @@ class GcsObject(ConditionalObject):
         except OSError as error:
             if not by_words(error) and self.version() != version:  # it no longer has the range
                 return None
+            if isinstance(error, FileNotFoundError):
+                raise OSError(
+                    f"{self.endpoint} has the object only in its JSON API: enable its XML API, or "
+                    f"set CLOUD_STORAGE_EMULATOR_ENDPOINT={self.endpoint}"
+                ) from error
             raise
         if version_of(metadata) == version or names_generation(version.tag, metadata["version"]):
             return data
@@ -79,18 +88,6 @@ class GcsObject(ConditionalObject):
                 return
             query["pageToken"] = page["nextPageToken"]
 
-    def _tail(self, size: int) -> tuple[Version, memoryview] | None:
-        """None for any other response than a range; :meth:`version` then reports the cause."""
-        response = self._send(f"/{quote(self.key, safe='')}?alt=media", Range=f"bytes=-{size}")
-        headers = response.headers
-        total = headers.get("Content-Range", "").rpartition("/")[2]
-        if response.status != HTTPStatus.PARTIAL_CONTENT or not total.isdigit():
-            return None
-        # A public object can come from a cache, which may have an earlier generation.
-        if len(response.data) != min(size, int(total)) or headers.get("Age", "0") != "0":
-            return None
-        return Version(int(total), headers.get("ETag", "").strip('"')), memoryview(response.data)
-
     def _resource(self) -> Any:
         resource = self._json(f"/{quote(self.key, safe='')}")
         name = f"gs://{self.bucket}/{self.key}"
@@ -100,11 +97,11 @@ class GcsObject(ConditionalObject):
     def _send(self, target: str, **headers: str) -> Any:
         from laminar.storage.cloud.pooled_http import send
 
-        endpoint = gcs_endpoint(self._root) or DEFAULT_ENDPOINT
         headers |= {} if is_anonymous(self._root) else google_headers()
         # As Arrow does, bill no project for reads: that would take another permission.
         headers.pop("x-goog-user-project", None)
-        return send(f"{endpoint}/storage/v1/b/{self.bucket}/o{target}", headers=headers)
+        with noting_certificate(self.endpoint):
+            return send(f"{self.endpoint}/storage/v1/b/{self.bucket}/o{target}", headers=headers)
 
     def _json(self, target: str) -> Any:
         response = self._send(target)

@@ -19,7 +19,6 @@ from laminar.storage.cloud.failures import Failure, by_words, is_beyond_end, wit
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
-from laminar.support.extras import missing_extra
 from laminar.support.redaction import without_secrets
 
 T = TypeVar("T")
@@ -30,7 +29,7 @@ class _ConflictError(OSError):
 
 
 class ObjectStore:
-    """A store in an S3, GCS or Azure bucket. Requires the ``objects`` extra.
+    """A store in an S3, GCS or Azure bucket.
 
     ``bucket`` is a URL such as ``s3://bucket/folder``, with region and credentials from the
     environment or the profile, or a store of ``obstore``. The service must support
@@ -38,11 +37,9 @@ class ObjectStore:
     """
 
     def __init__(self, bucket: str | Any) -> None:
-        try:
-            import obstore
-            from obstore.exceptions import AlreadyExistsError, BaseError
-        except ImportError as error:
-            raise missing_extra(str(bucket), "objects", error) from error
+        import obstore
+        from obstore.exceptions import AlreadyExistsError, BaseError
+
         self._api: Any = obstore
         self._exists: type[Exception] = AlreadyExistsError
         self._failed: tuple[type[Exception], ...] = (BaseError, OSError)

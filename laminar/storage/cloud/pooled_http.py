@@ -1,4 +1,4 @@
-"""HTTP requests on pooled connections: to Google for tokens and metadata, and to Azure."""
+"""HTTP requests on pooled connections, for Google's tokens and its JSON API."""
 
 from __future__ import annotations
 

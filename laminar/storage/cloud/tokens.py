@@ -20,6 +20,8 @@ from laminar.storage.cloud.failures import NO_AZURE_TOKEN, NO_GOOGLE_TOKEN
 from laminar.storage.cloud.gcs_settings import credentials_file, credentials_type
 
 GOOGLE_SCOPE: Final = "https://www.googleapis.com/auth/devstorage.read_write"
+GOOGLE_SIGNED_SCOPE: Final = "https://www.googleapis.com/auth/cloud-platform"
+"""For the tokens that a service account signs itself, as in Arrow and ``obstore``."""
 AZURE_SCOPE: Final = "https://storage.azure.com/.default"
 AZURE_RENEWAL_S: Final = 240
 """A token is renewed so long before it expires. Azure renews only in the last five minutes."""
@@ -111,6 +113,7 @@ def _find_google_credentials() -> Any:
     """The application default credentials, without the search for their project."""
     import google.auth.credentials
     import google.oauth2.credentials
+    from google.oauth2 import service_account
 
     auth: Any = google.auth
     user: Any = google.oauth2.credentials.Credentials
@@ -118,6 +121,9 @@ def _find_google_credentials() -> Any:
     if file and credentials_type(file) == "authorized_user":  # the search would start gcloud
         return user.from_authorized_user_file(file).with_quota_project_from_environment()
     found, _ = auth.default(scopes=None)  # with scopes, it would send requests
+    if isinstance(found, service_account.Credentials):  # it then needs no access to an issuer
+        account: Any = found
+        return account.with_scopes([GOOGLE_SIGNED_SCOPE]).with_always_use_jwt_access(True)
     return auth.credentials.with_scopes_if_required(found, [GOOGLE_SCOPE])
 
 

@@ -8,10 +8,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from laminar.errors import StoreError
-from laminar.storage.cloud import conditional_reads
 from laminar.storage.cloud.azure_account import arrow_options, azure_place
 from laminar.storage.cloud.buckets import open_bucket
 from laminar.storage.cloud.clients import delta_options, iceberg_properties, open_obstore
+from laminar.storage.cloud.conditional_reads import conditional_object
 from laminar.storage.cloud.object_store import ObjectStore
 from tests.storage import azurite
 from tests.storage.aws_profiles import only_profile
@@ -89,8 +89,24 @@ def test_reads_are_signed_with_the_key_that_the_sdk_finds(source, monkeypatch, t
         (tmp_path / ".boto").write_text(f"[Credentials]\n{keys}")
     with S3Server() as server:
         uri = f"s3://lake/x?scheme=http&endpoint_override=127.0.0.1:{server.server_port}"
-        assert not list(conditional_reads._candidate(uri).below())
+        assert not list(conditional_object(uri).below())
     assert [signature.split("=")[1].split("/")[0] for signature in server.signatures] == ["KEY"]
+
+
+@pytest.mark.parametrize(
+    ("address", "is_conditional"),
+    [
+        ("key:secret@lake/x?region=eu-west-1", True),
+        ("key:secret@lake/x?region=cn-north-1", False),
+        ("key:secret@lake/x?region=cn-north-1&endpoint_override=127.0.0.1:1", True),
+        ("key:secret@lake--usw2-az1--x-s3/x?region=us-west-2", False),
+        ("key:secret@lake/a//b?region=eu-west-1", False),
+        ("public/x?region=eu-west-1", False),
+    ],
+)
+def test_arrow_reads_what_obstore_cannot(address, is_conditional, monkeypatch, tmp_path):
+    only_profile(monkeypatch, tmp_path, "")
+    assert (conditional_object(f"s3://{address}") is not None) is is_conditional
 
 
 def test_a_failing_profile_is_named(monkeypatch, tmp_path):

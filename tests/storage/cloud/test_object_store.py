@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import cloudpickle
 import pytest
+from obstore.store import MemoryStore, S3Store
 
 from laminar.errors import AlreadyExistsError, StoreError
 from laminar.storage.cloud import retries
@@ -14,10 +15,6 @@ from laminar.testing.storage import STORE_CHECKS
 from tests.storage.fast_clock import FastClock
 from tests.storage.s3_server import S3Server
 from tests.wiring import free_addr
-
-pytest.importorskip("obstore")
-
-from obstore.store import MemoryStore, S3Store
 
 INSTANT = timedelta(milliseconds=1)
 NO_BACKOFF = {"backoff": {"init_backoff": INSTANT, "max_backoff": 2 * INSTANT}}

@@ -16,7 +16,7 @@ from laminar.io.read.access.remote_file import Cursor, Held, RemoteFile, changed
 from laminar.io.read.plan import Rules, Split
 from laminar.io.read.sources import local_path, on_filesystem, reason
 from laminar.storage.cloud.conditional_object import Version
-from laminar.storage.cloud.conditional_reads import conditional_object
+from laminar.storage.cloud.conditional_reads import in_read_bucket
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached
 
@@ -136,7 +136,7 @@ def confirm_reads(splits: Iterable[Split]) -> None:
         split
         for split in splits
         if local_path(split.source) is None
-        if not (_planned_version(split) and conditional_object(split.source, may_decide=False))
+        if not (_planned_version(split) and in_read_bucket(split.source))
     ]
     if unconfirmed:
         all_results(check_unchanged, unconfirmed)
