@@ -121,13 +121,6 @@ def test_the_placeholders_of_a_flat_account_are_not_files(azure):
     assert has_prefix(azure.uri("t/hadoop"))
 
 
-def test_a_folder_is_recognised_by_its_first_blob(azure):
-    for key in ("t/a", "t/b"):
-        azure.put(key, b"rows")
-    assert has_prefix(azure.uri("t"))
-    assert ["maxresults=1" in request.target for request in azure.relay.requests] == [False, True]
-
-
 def test_a_key_that_obstore_refuses_is_listed(azure):
     for key in ("t/a\tb", "t/c"):
         azure.put(key, b"rows")

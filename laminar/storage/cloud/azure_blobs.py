@@ -57,10 +57,8 @@ class Container:
         """What is at ``key``, if anything."""
         with suppress(FileNotFoundError):
             return self._head(key)
-        # obstore has no setting for the size of a page, but keeps the query of its endpoint.
-        store = self._store(query="?maxresults=1")
         with suppress(FileNotFoundError):  # the container is missing
-            if attempt(next, store.list(key, chunk_size=1), None):
+            if attempt(next, self._store().list(key, chunk_size=1), None):
                 return Entry(key)
         return None
 
@@ -130,10 +128,9 @@ class Container:
 
         return [_file(blob) for blob in blobs if blob["size"] or not is_placeholder(blob["path"])]
 
-    def _store(self, query: str = "", **timeout: int) -> Any:
-        endpoint = self.config["endpoint"]
-        config = self.config | {"endpoint": endpoint + query}
-        return client(f"az://{self.name}", config, client_options(endpoint, **timeout))
+    def _store(self, **timeout: int) -> Any:
+        options = client_options(self.config["endpoint"], **timeout)
+        return client(f"az://{self.name}", self.config, options)
 
 
 def attempt(method: Callable[..., T], *arguments: object) -> T:
