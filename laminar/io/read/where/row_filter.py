@@ -39,6 +39,8 @@ _IMPURE_SYNTAX: Final = {"SUBQUERY": "select", "WINDOW": "over", "STAR": "column
 _TEXT_BESIDE_FRACTION: Final = re.compile(
     r"Cannot (compare|mix) values(?=.*VARCHAR)(?=.*(DECIMAL|DOUBLE|FLOAT))"
 )
+_OTHER_TESTS: Final = ("COMPARE_BETWEEN", "COMPARE_IN", "OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL")
+_TIME_WITH_OFFSET: Final = re.compile(r"[\d-]+[ T][\d:.]+(Z|[-+]\d\d(:?\d\d)?)")
 _CLOCK: Final = re.compile(
     r"current_(date|time|timestamp|local\w+)|localtime(stamp)?", re.IGNORECASE
 )
@@ -116,7 +118,7 @@ class RowFilter:
     def _bind(self) -> tuple[Engine, Node]:
         if len({column.lower() for column in self.columns}) < len(self.columns):
             raise SqlError("the names of two columns differ only in case")
-        engine = Engine(time_zone(self._schema))
+        engine = _engine_for(self._where, self._schema)
         tree = engine.parse(self._where)
         narrow = {field.name for field in self._schema if has_nanoseconds(field.type)}
         if sum(_clamp(node, narrow) for node in descendants(tree)):
@@ -220,12 +222,48 @@ def _clamp(node: Node, narrow: set[str]) -> int:
     return clamped
 
 
+def _engine_for(where: str, schema: pa.Schema) -> Engine:
+    """An engine in the zone of the columns. If they have several, none may affect the result."""
+    try:
+        zone = time_zone(schema)
+    except SqlError as error:
+        engine = Engine()
+        if _compares_only_instants(engine.parse(where), schema):
+            return engine
+        remedy = "compare them only with each other, or with times like '2026-01-01 00:00:00+01:00'"
+        raise SqlError(f"{error}: {remedy}") from error
+    return Engine(zone)
+
+
+def _compares_only_instants(tree: Node, schema: pa.Schema) -> bool:
+    """Whether columns with a time zone meet only each other, and literals with an offset."""
+    zoned = {field.name for field in schema if any_type(field.type, _has_zone)}
+
+    def is_instant(node: Node) -> bool:
+        if (name := column_name(node)) in zoned:
+            return _has_zone(schema.field(name).type)
+        return bool(_TIME_WITH_OFFSET.fullmatch(node.get("literal", {}).get("text", "")))
+
+    compared = 0
+    for node in descendants(tree):
+        if node["type"] in COMPARISONS or node["type"] in _OTHER_TESTS:
+            operands = list(descendants(node))[1:]
+            if all(map(is_instant, operands)):
+                compared += sum(column_name(operand) in zoned for operand in operands)
+    references = [node for node in descendants(tree) if node["class"] == "COLUMN_REF"]
+    return compared == sum(node["column_names"][0] in zoned for node in references)
+
+
+def _has_zone(kind: Any) -> bool:
+    return pa.types.is_timestamp(kind) and bool(kind.tz)
+
+
 def time_zone(schema: pa.Schema) -> str:
     """The zone of the condition's columns, in which literals and date parts are interpreted."""
     kinds: list[Any] = list(schema.types)
     for kind in kinds:
         kinds.extend(kind.field(index).type for index in range(kind.num_fields))
-    zones = {kind.tz for kind in kinds if pa.types.is_timestamp(kind) and kind.tz} or {"UTC"}
+    zones = {kind.tz for kind in kinds if _has_zone(kind)} or {"UTC"}
     if len(zones) > 1:
         raise SqlError(f"the columns have different time zones: {', '.join(sorted(zones))}")
     (zone,) = zones

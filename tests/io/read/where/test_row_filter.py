@@ -287,6 +287,41 @@ def test_literal_is_in_the_zone_of_the_column(zone):
     assert matches("t >= '1970-01-01 00:00:00'", t=times) == 1
 
 
+ZONED = {
+    name: pa.array(seconds, pa.timestamp("s", zone))
+    for name, seconds, zone in [("a", [0, 0, 9], "UTC"), ("b", [-1800, 1800, None], "Asia/Tokyo")]
+}
+
+
+@pytest.mark.parametrize(
+    ("where", "count"),
+    [
+        ("a < b", 1),
+        ("a is not null and b is null", 1),
+        ("b >= '1970-01-01 08:30:00+09:00' and a in ('1970-01-01T00:00:00Z')", 2),
+        ("b between '1970-01-01 00:00:00+01' and a", 1),
+    ],
+)
+def test_columns_of_different_zones_are_compared_as_instants(where, count):
+    assert matches(where, **ZONED) == count
+
+
+@pytest.mark.parametrize(
+    "where",
+    [
+        "a < b and b > '1970-01-01 00:00:00'",
+        "a < b and b > '1970-01-01'",
+        "hour(a) = hour(b)",
+        "a::date = b::date",
+        "a < b + interval 1 day",
+        "a is null or s.b > '1970-01-01 00:00:00'",
+    ],
+)
+def test_a_condition_that_depends_on_one_of_several_zones_is_refused(where):
+    with pytest.raises(ConfigError, match=r"different time zones: Asia/Tokyo, UTC: compare them"):
+        matches(where, **ZONED, s=pa.StructArray.from_arrays([ZONED["b"]], ["b"]))
+
+
 def test_overflow_is_refused_and_the_remedy_works():
     values = pa.array([50_000], pa.int32())
     with pytest.raises(InputError, match=r"Overflow.*::HUGEINT"):
