@@ -238,6 +238,17 @@ def test_a_forked_pool_can_call_the_functions_and_classes_of_the_script(tmp_path
 
 
 @pytest.mark.slow
+def test_multiprocessing_is_unmodified_in_a_worker_that_has_not_forked():
+    def inspect(_):
+        from multiprocessing.reduction import ForkingPickler
+
+        return {"modified": ["reducer_override" in vars(ForkingPickler)]}
+
+    result = laminar.map_batches(inspect, ROWS, workers=1, partitions=1)
+    assert result.read_all().to_pydict() == {"modified": [False]}
+
+
+@pytest.mark.slow
 def test_a_pool_that_is_older_than_a_function_refuses_it(context):
     def start_pool():
         if "pool" not in vars(multiprocessing.util):

@@ -59,7 +59,8 @@ def promised_output():
     tests = git(PREVIOUS_RELEASE, "show", f"{PREVIOUS_RELEASE}:tests/test_examples.py")
     assignments = (it for it in ast.parse(tests).body if isinstance(it, ast.Assign))
     (prints,) = (it.value for it in assignments if ast.unparse(it.targets[0]) == "PRINTS")
-    return ast.literal_eval(prints) | {"two_nodes.py": r"(\w+ has all orders of \w+: \d+\n){4}"}
+    two_nodes = r"(\w+ has all orders of (ann: 53|bob: 21|cho: 34|dee: 2) in total\n){4}"
+    return ast.literal_eval(prints) | {"two_nodes.py": two_nodes}
 
 
 def output_of(*arguments, cwd):
