@@ -36,7 +36,7 @@ def test_stored_versions_are_read(version):
         version, Rules.RELEASE_0_2
     )
     assert stored.request(SPEC, "left") == PlanRequest(
-        SPEC, True, "left", FILES, "schema", division, rules, packed_for=2
+        SPEC, True, "left", FILES, "schema", division, rules, packed_for=2, is_resumed=True
     )
     assert (stored.received, stored.rows) == (RECEIVED, {0: 10, 2: 10})
     with pytest.raises(OutputError, match="`partitions` was 16 and is 4"):
