@@ -105,7 +105,7 @@ class MapManifest(msgspec.Struct):
         """Raises :class:`~laminar.errors.ResumeError` or ``NewerFormatError``."""
         check_header("map", path, text, FORMAT)
         with resume_checks.checked_json(text.partition(b"\n")[2], path) as content:
-            return msgspec.convert(_migrated(content), cls, str_keys=True)
+            return msgspec.convert(content, cls, str_keys=True)
 
     def encode(self, results: Mapping[int, TaskFiles]) -> bytes:
         """The stored form, with these finished partitions."""
@@ -145,7 +145,8 @@ class MapManifest(msgspec.Struct):
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         specs = spec.input_specs
-        resume_checks.check_same(self.options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
+        options = _migrated_options(self.options)
+        resume_checks.check_same(options, resume_checks.option_values(spec, _OUTPUT_OPTIONS))
         resume_checks.check_same({"--input": sorted(self.inputs)}, {"--input": sorted(specs)})
         for name, given in self.inputs.items():
             now = resume_checks.option_values(specs[name], _INPUT_OPTIONS)
@@ -183,6 +184,6 @@ class MapManifest(msgspec.Struct):
             raise ResumeError("the input splits have changed")
 
 
-def _migrated(content: dict[str, Any]) -> dict[str, Any]:
-    """Add the option that is missing from work which version 1 began."""
-    return content | {"options": {"--replace-only": [], **content["options"]}}
+def _migrated_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Add the option that version 1 lacks."""
+    return {"--replace-only": [], **options}
