@@ -258,7 +258,7 @@ test-newest-python: $(VENV)/dev/.ready
 	    exit 1; }
 	$(NEWEST_PYTHON) -m venv --clear --without-pip $(VENV)/newest
 	$(DEV)/uv pip install --quiet --python $(VENV)/newest/bin/python \
-	    --editable ".[etcd,testing,uvloop]" hypothesis pandas psutil pytest pytest-timeout pytest-xdist
+	    --editable ".[etcd,testing,uvloop]" hypothesis pandas pytest pytest-timeout pytest-xdist
 	$(VENV)/newest/bin/$(PYTEST) -W "ignore:It looks like:hypothesis.errors.HypothesisWarning" \
 	    $(FABRIC_TESTS) $(PYTEST_ARGS)
 
