@@ -38,7 +38,7 @@ OTHER_PRODUCTS = {
     "to_parquet unit= connection.disconnect ibis.memtable ibis.udf.scalar.pyarrow",
     "pandas": "observed= read_pandas preserve_index= reset_index sort_values to_pandas",
     "pyarrow": "large_string month_day_nano_interval unify_dictionaries",
-    "DataFusion and DuckDB": "arrow_typeof query_table try_cast file_type=",
+    "DataFusion and DuckDB": "arrow_typeof query_table regexp_matches try_cast file_type=",
     "Dask and Ray": "--resources Client.upload_file distributed.comm.timeouts.tcp runtime_env",
     "Delta and Iceberg": "convert_to_deltalake remove_orphan_files PYICEBERG_CATALOG__PROD__URI",
     "others": "copy= region= datasets.load_dataset df.repartition RESET_STREAM "
@@ -216,6 +216,7 @@ def unknown_on(page):
     text = page.read_text()
     if page == CHANGELOG:  # earlier sections describe earlier releases
         text = text.split("\n## ")[1]
+        text = re.sub(r"(?m)^\|[^|]*", "", text)  # a table's first column has removed names
     for_users = not FOR_CONTRIBUTORS.match(str(page.relative_to(ROOT)))
     return unknown_names(text, for_users=for_users)
 

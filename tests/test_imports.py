@@ -34,7 +34,7 @@ def test_partitioning_integers_imports_neither_pandas_nor_polars() -> None:
     assert run.stdout.split() == ["8", "False", "False"]
 
 
-HEAVY = ("aiohttp", "httpx2", "pandas", "polars", "psutil", "rich", "trio")
+HEAVY = ("aiohttp", "httpx2", "pandas", "polars", "rich", "trio")
 
 IMPORT_A_WORKER = f"""
 import sys

@@ -156,7 +156,7 @@ def _fits(value: Any, hint: Any) -> bool:
         if not _is_of_kind(value, kind):
             continue
         # Other iterables may be consumed by a look at their items.
-        if item_hint is object or not isinstance(value, Mapping | list | tuple | set):
+        if item_hint is object or type(value) not in (dict, list, tuple, set):
             return True
         # One item of each type is enough, and a list may have a number for each row.
         items: Any = value if kind is Mapping else {type(item): item for item in value}

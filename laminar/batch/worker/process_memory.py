@@ -1,4 +1,8 @@
-"""Memory usage of this process, as reported by the operating system."""
+"""Memory usage of this process, as reported by the operating system.
+
+Only workers import this. They import ``psutil`` at their start: a function's fork would wait
+forever for a module that another thread was importing.
+"""
 
 from __future__ import annotations
 
