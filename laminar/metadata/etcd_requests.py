@@ -10,15 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from laminar.cluster.etcd.messages import (
-    Json,
-    data_of,
-    integer,
-    object_of,
-    objects_of,
-    result,
-    text,
-)
+from laminar.cluster.etcd.messages import Json, KeyValue, Response, text
 from laminar.metadata.store import Item, Update
 
 DONE: Final = b"done"
@@ -84,35 +76,27 @@ def transaction(
     }
 
 
-def conflict(inner: Json, when: Mapping[str, int]) -> tuple[str, int] | None:
+def conflict(inner: Response, when: Mapping[str, int]) -> tuple[str, int] | None:
     """The first key whose revision differs from ``when``, and its actual revision."""
-    for (key, wanted), response in zip(when.items(), objects_of(inner, "responses"), strict=False):
-        entries = objects_of(object_of(response, "response_range"), "kvs")
-        found = integer(entries[0], "mod_revision") if entries else 0
+    for (key, wanted), response in zip(when.items(), inner.nested("response_range"), strict=False):
+        found = response.kvs[0].mod_revision if response.kvs else 0
         if found != wanted:
             return key, found
     return None
 
 
-def items(layout: MetadataLayout, entries: Iterable[Json]) -> dict[str, Item]:
+def items(layout: MetadataLayout, entries: Iterable[KeyValue]) -> dict[str, Item]:
     """Keys that a range request returned."""
-    return {
-        layout.name(data_of(entry, "key")): Item(
-            data_of(entry, "value"), integer(entry, "mod_revision")
-        )
-        for entry in entries
-    }
+    return {layout.name(entry.key): Item(entry.value, entry.mod_revision) for entry in entries}
 
 
-def updates(layout: MetadataLayout, message: Json) -> list[Update]:
+def updates(layout: MetadataLayout, response: Response) -> list[Update]:
     """The transactions in a watch response."""
     found: dict[int, dict[str, Item | None]] = {}
-    for event in objects_of(result(message), "events"):
-        entry = object_of(event, "kv")
-        revision = integer(entry, "mod_revision")
-        name, value = layout.name(data_of(entry, "key")), data_of(entry, "value")
-        gone = event.get("type") == "DELETE"
-        found.setdefault(revision, {})[name] = None if gone else Item(value, revision)
+    for event in response.events:
+        name, revision = layout.name(event.kv.key), event.kv.mod_revision
+        gone = event.type == "DELETE"
+        found.setdefault(revision, {})[name] = None if gone else Item(event.kv.value, revision)
     return [Update(revision, changed) for revision, changed in found.items()]
 
 

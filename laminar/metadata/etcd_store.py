@@ -12,17 +12,7 @@ from typing import Final, Self
 import anyio
 
 from laminar.cluster.etcd.client import EtcdClient
-from laminar.cluster.etcd.messages import (
-    LEASE_NOT_FOUND,
-    Json,
-    data_of,
-    header,
-    integer,
-    object_of,
-    objects_of,
-    result,
-    text,
-)
+from laminar.cluster.etcd.messages import LEASE_NOT_FOUND, Header, Json, Response, text
 from laminar.cluster.etcd.snapshot import read_range
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.cluster.etcd.version import check_layout
@@ -84,7 +74,7 @@ class EtcdMetadata:
         self._markers: list[_Marker] = []
         """Idle markers."""
         self._marker_lease, self._marker_lease_until = 0, -math.inf
-        self._watches = Watches[tuple[int, int]]()
+        self._watches = Watches[Header]()
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -103,7 +93,7 @@ class EtcdMetadata:
             await check_layout(self._client, self._etcd.prefix)
             self._layout_checked = True
 
-    async def _call(self, method: str, request: Json) -> Json:
+    async def _call(self, method: str, request: Json) -> Response:
         await self._check_layout()
         return await self._client.call(method, request)
 
@@ -113,34 +103,32 @@ class EtcdMetadata:
         check_key(key, self._config)
         with _unavailable():
             answer = await self._call("kv/range", {"key": text(self._layout.key(key))})
-        return items(self._layout, objects_of(answer, "kvs")).get(key)
+        return items(self._layout, answer.kvs).get(key)
 
     async def scan(self, prefix: str = "") -> dict[str, Item]:
         check_prefix(prefix, self._config)
         with _unavailable():
             return (await self._read_all(prefix))[1]
 
-    async def _read_all(self, prefix: str) -> tuple[tuple[int, int], dict[str, Item]]:
+    async def _read_all(self, prefix: str) -> tuple[Header, dict[str, Item]]:
         """Return etcd's cluster id and revision, and a snapshot of the keys at that revision."""
         await self._check_layout()
         answer = await read_range(
             self._client, self._layout.range(prefix), self._etcd.page_keys_max
         )
-        return header(answer), items(self._layout, objects_of(answer, "kvs"))
+        return answer.header, items(self._layout, answer.kvs)
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[Update]]:
         check_prefix(prefix, self._config)
         failures = 0
 
-        async def pull(
-            position: tuple[int, int] | None,
-        ) -> tuple[tuple[int, int] | None, list[Update]]:
+        async def pull(position: Header | None) -> tuple[Header | None, list[Update]]:
             nonlocal failures
             try:
                 if position is None:
                     position, found = await self._read_all(prefix)
-                    return position, [Update(position[1], dict(found), complete=True)]
+                    return position, [Update(position.revision, dict(found), complete=True)]
                 response = await self._follow(prefix, position)
                 failures = 0
             except KvUnavailableError:
@@ -152,22 +140,19 @@ class EtcdMetadata:
         with self._watches.open(pull, self._tasks) as watch:
             yield watch
 
-    async def _follow(
-        self, prefix: str, position: tuple[int, int]
-    ) -> tuple[tuple[int, int] | None, list[Update]]:
+    async def _follow(self, prefix: str, position: Header) -> tuple[Header | None, list[Update]]:
         """Wait for updates after ``position``. A ``None`` position requires a full resync."""
-        store, revision = position
+        store, revision = position.cluster_id, position.revision
         request = {**self._layout.range(prefix), "start_revision": str(revision + 1)}
         idle_s = self._etcd.watch_idle_s
         async with self._client.stream("watch", {"create_request": request}, idle_s) as messages:
-            async for message in messages:
-                response = result(message)
-                if response.get("canceled") or header(response)[0] != store:
+            async for response in messages:
+                if response.canceled or response.header.cluster_id != store:
                     return None, []
-                if response.get("created") and header(response)[1] < revision:
+                if response.created and response.header.revision < revision:
                     return None, []  # etcd has lost revisions that it had reported
-                if found := updates(self._layout, message):
-                    return (store, found[-1].revision), found
+                if found := updates(self._layout, response):
+                    return Header(store, found[-1].revision), found
         return position, []
 
     # -- writing ----------------------------------------------------------------------------------
@@ -192,22 +177,21 @@ class EtcdMetadata:
                         raise
                     self._marker_lease_until = -math.inf
                     raise MetadataUnavailableError("etcd has lost a lease: try again") from error
-                response = objects_of(answer, "responses")[0]
-                if answer.get("succeeded"):
-                    inner = object_of(response, "response_txn")
-                    marker.revision = header(answer)[1]
+                if answer.succeeded:
+                    inner = answer.nested("response_txn")[0]
+                    marker.revision = answer.header.revision
                     break
                 # An earlier attempt already ran and wrote the marker.
-                entries = objects_of(object_of(response, "response_range"), "kvs")
+                entries = answer.nested("response_range")[0].kvs
                 if not entries:
                     self._marker_lease_until = -math.inf
                     raise MetadataUnavailableError("etcd has lost its data: the outcome is unknown")
-                marker.revision = integer(entries[0], "mod_revision")
-                if data_of(entries[0], "value") == DONE:
-                    inner = {"succeeded": True}
+                marker.revision = entries[0].mod_revision
+                if entries[0].value == DONE:
+                    inner = Response(succeeded=True)
                     break
         self._markers.append(marker)
-        if inner.get("succeeded"):
+        if inner.succeeded:
             return marker.revision
         if found := conflict(inner, when):
             raise ConflictError(found[0], when[found[0]], found[1])
@@ -223,7 +207,7 @@ class EtcdMetadata:
 
     async def _grant(self, duration_s: float) -> int:
         request = {"TTL": str(math.ceil(duration_s))}
-        return integer(await self._call("lease/grant", request), "ID")
+        return (await self._call("lease/grant", request)).lease
 
     @asynccontextmanager
     async def lease(self, duration_s: float) -> AsyncIterator[LeaseId]:
@@ -255,7 +239,7 @@ class EtcdMetadata:
     async def _renew(self, lease: LeaseId) -> bool:
         with _unavailable():
             answer = await self._call("lease/keepalive", {"ID": str(lease)})
-        return integer(result(answer), "TTL") > 0
+        return answer.ttl_s > 0
 
     async def _end(self, lease: LeaseId) -> None:
         with _unavailable():

@@ -35,4 +35,4 @@ async def test_a_client_outlasts_enabling_authentication_and_losing_its_token(et
         await client.call("auth/user/changepw", user)
         # "invalid auth token", or for a JWT "revision of auth store is old"
         response = await client.call("kv/range", key)
-    assert response["count"] == "1"
+    assert [entry.key for entry in response.kvs] == [b"key"]

@@ -8,7 +8,7 @@ import pytest
 
 from laminar.cluster.etcd import EtcdKv
 from laminar.cluster.etcd.client import EtcdClient
-from laminar.cluster.etcd.messages import data_of, header, text
+from laminar.cluster.etcd.messages import text
 from laminar.config import EtcdConfig, MetadataConfig
 from laminar.errors import (
     ConflictError,
@@ -131,13 +131,13 @@ async def test_a_newer_layout_is_refused_and_untouched(server):
     async with store(server) as first, store(server) as second:
         await first.get("k")
         call = first._client.call
-        assert data_of((await call("kv/range", key))["kvs"][0], "value") == b"1"
-        before = header(await call("kv/put", key | {"value": text(b"2")}))
+        assert (await call("kv/range", key)).kvs[0].value == b"1"
+        before = (await call("kv/put", key | {"value": text(b"2")})).header
         with pytest.raises(NewerFormatError, match="etcd layout format version 2"):
             await second.commit({"k": b"1"})
         with pytest.raises(NewerFormatError, match="etcd layout format version 2"):
             await EtcdKv("a", EtcdConfig((server.endpoint,))).__aenter__()
-        assert header(await call("kv/range", key)) == before
+        assert (await call("kv/range", key)).header == before
 
 
 async def test_a_scan_joins_its_pages(server):

@@ -16,7 +16,7 @@ from typing import Any, Final, Self, TypeAlias
 import anyio
 import httpx2
 
-from laminar.cluster.etcd.messages import TRANSIENT, Json, parse, text
+from laminar.cluster.etcd.messages import TRANSIENT, Json, Response, parse, text
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
 from laminar.config.secret_file import read_secret
@@ -105,7 +105,7 @@ class EtcdClient:
                 with suppress(LaminarError):
                     await self.call("kv/range", request)
 
-    async def call(self, method: str, request: Json) -> Json:
+    async def call(self, method: str, request: Json) -> Response:
         """Send ``request`` and return etcd's response.
 
         Raises :class:`~laminar.errors.KvUnavailableError` when no attempt succeeds in time,
@@ -129,7 +129,7 @@ class EtcdClient:
     @asynccontextmanager
     async def stream(
         self, method: str, request: Json, idle_s: float
-    ) -> AsyncIterator[AsyncIterator[Json]]:
+    ) -> AsyncIterator[AsyncIterator[Response]]:
         """Make one attempt, and iterate over the responses.
 
         The iterator ends when etcd closes the stream or is idle for ``idle_s``. Raises as
@@ -142,7 +142,7 @@ class EtcdClient:
         ):
             yield messages
 
-    async def _messages(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[Json]:
+    async def _messages(self, chunks: AsyncIterator[bytes]) -> AsyncGenerator[Response]:
         pending = bytearray()
         try:
             async for chunk in chunks:
@@ -214,7 +214,7 @@ class EtcdClient:
         request = {"name": config.username, "password": password}
         try:
             async with self._post(endpoint, "auth/authenticate", request, None) as response:
-                self._token = str(parse(await self._body(response)).get("token", ""))
+                self._token = parse(await self._body(response)).token
         except KvRefusedError as error:
             if "authentication is not enabled" not in str(error):
                 raise

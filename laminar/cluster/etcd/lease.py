@@ -16,15 +16,7 @@ import anyio
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.layout import Layout
-from laminar.cluster.etcd.messages import (
-    LEASE_NOT_FOUND,
-    Change,
-    Json,
-    header,
-    integer,
-    result,
-    text,
-)
+from laminar.cluster.etcd.messages import LEASE_NOT_FOUND, Change, Json, text
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.errors import ClosedError, KvRefusedError, KvUnavailableError, ProtocolError
 from laminar.model import NodeId
@@ -84,14 +76,13 @@ class LeasedKeys:
             # Remove it first: if the request fails, a new lease must not restore the key.
             self._keys.pop(key, None)
             path = self._layout.key(self._node, key)
-            answer = await self._client.call("kv/deleterange", {"key": text(path)})
-            store, revision = header(answer)
-            return store, Change((self._node, key), None, revision)
+            header = (await self._client.call("kv/deleterange", {"key": text(path)})).header
+            return header.cluster_id, Change((self._node, key), None, header.revision)
 
     async def take_lease(self) -> None:
         """Acquire a lease for subsequent writes."""
         answer = await self._client.call("lease/grant", {"TTL": str(self._lease_s)})
-        self._lease = integer(answer, "ID")
+        self._lease = answer.lease
         self._renewed_at = time.monotonic()
 
     async def keep_lease(self) -> None:
@@ -150,7 +141,7 @@ class LeasedKeys:
         if self._lease == NO_LEASE:
             return False
         request: Json = {"ID": str(self._lease)}
-        is_alive = integer(result(await client.call("lease/keepalive", request)), "TTL") > 0
+        is_alive = (await client.call("lease/keepalive", request)).ttl_s > 0
         self._renewed_at = time.monotonic()
         return is_alive
 
@@ -175,5 +166,5 @@ class LeasedKeys:
             "value": text(value.encode()),
             "lease": str(self._lease),
         }
-        store, revision = header(await self._client.call("kv/put", request))
-        return store, Change((self._node, key), value, revision)
+        header = (await self._client.call("kv/put", request)).header
+        return header.cluster_id, Change((self._node, key), value, header.revision)

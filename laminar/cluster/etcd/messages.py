@@ -7,12 +7,12 @@ See the etcd documentation, "gRPC gateway", and its ``rpc.proto``.
 
 from __future__ import annotations
 
-import json
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
+
+import msgspec
 
 from laminar.cluster.etcd.layout import Cell, Layout
 from laminar.errors import KvRefusedError, ProtocolError
@@ -28,6 +28,50 @@ OUT_OF_RANGE: Final = 11
 
 TRANSIENT: Final = frozenset({1, 4, 8, 10, 14})
 """Retryable gRPC statuses: cancelled, deadline exceeded, resource exhausted, ..."""
+
+
+class Header(msgspec.Struct, frozen=True):
+    """The store that has responded, and its revision."""
+
+    cluster_id: int = 0
+    revision: int = 0
+
+
+class KeyValue(msgspec.Struct, frozen=True):
+    """A key, and its last change."""
+
+    key: bytes = b""
+    value: bytes = b""
+    mod_revision: int = 0
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A ``PUT`` or a ``DELETE`` that a watch reports."""
+
+    type: str = "PUT"
+    kv: KeyValue = KeyValue()
+
+
+class Response(msgspec.Struct, frozen=True, rename={"lease": "ID", "ttl_s": "TTL"}):
+    """The fields that Laminar reads of any response; each call fills only its own."""
+
+    header: Header = Header()
+    kvs: tuple[KeyValue, ...] = ()
+    more: bool = False
+    succeeded: bool = False
+    responses: tuple[dict[str, Response], ...] = ()
+    """For each request of a transaction: its response, under a name such as ``response_range``."""
+    events: tuple[Event, ...] = ()
+    created: bool = False
+    canceled: bool = False
+    fragment: bool = False
+    lease: int = 0
+    ttl_s: int = 0
+    token: str = ""
+
+    def nested(self, name: str) -> list[Response]:
+        """The responses of a transaction; empty ones for requests of another kind than ``name``."""
+        return [response.get(name, Response()) for response in self.responses]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,107 +118,52 @@ def text(data: bytes) -> str:
     return b64encode(data).decode()
 
 
-def parse(data: bytes | bytearray) -> Json:
-    """Return the JSON object in ``data``.
+def parse(data: bytes | bytearray) -> Response:
+    """Return the response in ``data``; a message of a stream has it under ``result``.
 
     Raises :class:`~laminar.errors.ProtocolError` when there is none, and
     :class:`~laminar.errors.KvRefusedError` when it is an error response.
     """
     try:
-        message = json.loads(data)
-    except (ValueError, RecursionError) as error:
-        raise _unexpected(f"expected JSON, got {bytes(data[:80])!r}") from error
-    if not isinstance(message, dict):
-        raise _unexpected(f"expected a JSON object, got {bytes(data[:80])!r}")
-    if "error" in message or {"code", "message"} <= message.keys():  # etcd 3.6 omits "error"
-        raise _refusal(message)
-    return message
+        message = msgspec.json.decode(data, type=Json)
+        if "error" in message or {"code", "message"} <= message.keys():  # etcd 3.6 omits "error"
+            raise _refusal(message)
+        return msgspec.convert(message.get("result", message), Response, strict=False)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        detail = f"unexpected response from etcd: {bytes(data[:80])!r} ({error})"
+        raise ProtocolError("etcd", detail) from error
 
 
-def integer(message: Json, name: str) -> int:
-    """The 64-bit integer ``name``, 0 when it is left out."""
-    value = message.get(name, "0")
-    if isinstance(value, str | int):
-        with suppress(ValueError):
-            return int(value)
-    raise _unexpected(f"{name} must be an integer, got {value!r}")
+def page(response: Response, layout: Layout) -> Page:
+    """Interpret a range response."""
+    changes, unrecognized = _changes((Event(kv=entry) for entry in response.kvs), layout)
+    return Page(response.header.cluster_id, response.header.revision, changes, unrecognized)
 
 
-def data_of(entry: Json, name: str) -> bytes:
-    """The bytes ``name``, empty when they are left out."""
-    value = entry.get(name, "")
-    try:
-        return b64decode(value, validate=True)
-    except (ValueError, TypeError) as error:
-        raise _unexpected(f"{name} must be base64, got {value!r}") from error
-
-
-def object_of(message: Json, name: str) -> Json:
-    """The object ``name``, empty when it is left out."""
-    value = message.get(name, {})
-    if not isinstance(value, dict):
-        raise _unexpected(f"{name} must be an object, got {value!r}")
-    return value
-
-
-def objects_of(message: Json, name: str) -> list[Json]:
-    """The list of objects ``name``, empty when it is left out."""
-    value = message.get(name, [])
-    if not isinstance(value, list) or not all(isinstance(entry, dict) for entry in value):
-        raise _unexpected(f"{name} must be a list of objects, got {value!r}")
-    return value
-
-
-def header(message: Json) -> tuple[int, int]:
-    """The cluster id and the revision from a response header."""
-    fields = object_of(message, "header")
-    return integer(fields, "cluster_id"), integer(fields, "revision")
-
-
-def result(message: Json) -> Json:
-    """The payload of a stream message."""
-    return object_of(message, "result")
-
-
-def page(message: Json, layout: Layout) -> Page:
-    """Parse a range response."""
-    store, revision = header(message)
-    entries = objects_of(message, "kvs")
-    changes, unrecognized = _changes(((False, entry) for entry in entries), layout)
-    return Page(store, revision, changes, unrecognized)
-
-
-def parse_watch_response(message: Json, layout: Layout) -> WatchResponse:
-    """Parse a watch response."""
-    inner = result(message)
-    store, revision = header(inner)
-    events = objects_of(inner, "events")
-    fields = [(event.get("type") == "DELETE", object_of(event, "kv")) for event in events]
-    changes, unrecognized = _changes(fields, layout)
-    revision = max((integer(entry, "mod_revision") for _, entry in fields), default=revision)
+def parse_watch_response(response: Response, layout: Layout) -> WatchResponse:
+    """Interpret a watch response."""
+    changes, unrecognized = _changes(response.events, layout)
     return WatchResponse(
-        store,
-        revision,
-        created=bool(inner.get("created")),
-        ended=bool(inner.get("canceled")),
-        partial=bool(inner.get("fragment")),
+        response.header.cluster_id,
+        max((event.kv.mod_revision for event in response.events), default=response.header.revision),
+        created=response.created,
+        ended=response.canceled,
+        partial=response.fragment,
         changes=changes,
         unrecognized=unrecognized,
     )
 
 
-def _changes(
-    entries: Iterable[tuple[bool, Json]], layout: Layout
-) -> tuple[tuple[Change, ...], int]:
+def _changes(events: Iterable[Event], layout: Layout) -> tuple[tuple[Change, ...], int]:
     """Return the changes to node keys, and the number of unrecognized entries."""
     changes, unrecognized = [], 0
-    for deleted, entry in entries:
-        cell = layout.cell(data_of(entry, "key"))
-        value = None if deleted else _string(data_of(entry, "value"))
+    for event in events:
+        cell, deleted = layout.cell(event.kv.key), event.type == "DELETE"
+        value = None if deleted else _string(event.kv.value)
         if cell is None or (value is None and not deleted):
             unrecognized += 1
         else:
-            changes.append(Change(cell, value, integer(entry, "mod_revision")))
+            changes.append(Change(cell, value, event.kv.mod_revision))
     return tuple(changes), unrecognized
 
 
@@ -192,7 +181,3 @@ def _string(data: bytes) -> str | None:
         return data.decode()
     except UnicodeDecodeError:
         return None
-
-
-def _unexpected(what: str) -> ProtocolError:
-    return ProtocolError("etcd", f"unexpected response from etcd: {what}")

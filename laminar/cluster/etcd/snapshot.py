@@ -4,16 +4,7 @@ from __future__ import annotations
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.layout import Layout
-from laminar.cluster.etcd.messages import (
-    OUT_OF_RANGE,
-    Json,
-    Page,
-    data_of,
-    header,
-    objects_of,
-    page,
-    text,
-)
+from laminar.cluster.etcd.messages import OUT_OF_RANGE, Json, Page, Response, page, text
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.errors import KvRefusedError
 
@@ -32,7 +23,7 @@ async def read_all(
     return found
 
 
-async def read_range(client: EtcdClient, bounds: Json, page_keys: int) -> Json:
+async def read_range(client: EtcdClient, bounds: Json, page_keys: int) -> Response:
     """A range response with all keys within ``bounds``, at one revision."""
     while True:
         try:
@@ -43,13 +34,13 @@ async def read_range(client: EtcdClient, bounds: Json, page_keys: int) -> Json:
                 raise
 
 
-async def _read_pages(client: EtcdClient, request: Json) -> Json:
+async def _read_pages(client: EtcdClient, request: Json) -> Response:
     first = answer = await client.call("kv/range", request)
     # Pin the first page's revision: the headers of later pages may be newer.
-    request["revision"] = str(header(first)[1])
-    entries = objects_of(first, "kvs")
-    while answer.get("more") and objects_of(answer, "kvs"):
-        request["key"] = text(data_of(entries[-1], "key") + b"\0")
+    request["revision"] = str(first.header.revision)
+    entries = list(first.kvs)
+    while answer.more and answer.kvs:
+        request["key"] = text(entries[-1].key + b"\0")
         answer = await client.call("kv/range", request)
-        entries += objects_of(answer, "kvs")
-    return {**first, "kvs": entries}
+        entries += answer.kvs
+    return Response(first.header, tuple(entries))

@@ -13,6 +13,7 @@ from anyio.abc import SocketAttribute
 from anyio.streams.tls import TLSStream
 
 from laminar.cluster.etcd.client import EtcdClient
+from laminar.cluster.etcd.messages import Response
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
 from laminar.errors import ConfigError, KvRefusedError, KvUnavailableError, ProtocolError
@@ -59,8 +60,8 @@ def good(**fields):
 @limited
 async def test_the_request_is_json_to_the_gateway():
     requests = []
-    async with client(good(ok=1), requests=requests) as etcd:
-        assert await etcd.call("kv/range", {"key": "eA=="}) == {"ok": 1}
+    async with client(good(more=True), requests=requests) as etcd:
+        assert await etcd.call("kv/range", {"key": "eA=="}) == Response(more=True)
     (request,) = requests
     assert (request.method, str(request.url)) == ("POST", "http://one:1/v3/kv/range")
     assert json.loads(request.content) == {"key": "eA=="}
@@ -81,8 +82,8 @@ async def test_the_request_is_json_to_the_gateway():
 )
 async def test_transient_failure_is_retried_on_the_next_member(failure):
     requests = []
-    async with client(failure, failure, good(ok=1), requests=requests) as etcd:
-        assert await etcd.call("kv/range", {}) == {"ok": 1}
+    async with client(failure, failure, good(more=True), requests=requests) as etcd:
+        assert await etcd.call("kv/range", {}) == Response(more=True)
         assert etcd._counters.attempts_failed == 2
     assert [request.url.host for request in requests] == ["one", "two", "one"]
 
@@ -126,28 +127,28 @@ async def messages(*chunks, then=None):
         etcd.stream("watch", {}, 1.0) as stream,
     ):
         async for message in stream:
-            found.append(message["n"])
+            found.append(message.lease)
     return found
 
 
 @limited
 async def test_a_stream_is_cut_into_lines_wherever_it_is_split():
-    text = b'{"n":1}\n\n{"n":2}\n{"n":3}\n'
+    text = b'{"ID":1}\n\n{"ID":2}\n{"ID":3}\n'
     for size in range(1, len(text) + 1):
         chunks = [text[start : start + size] for start in range(0, len(text), size)]
         assert await messages(*chunks) == [1, 2, 3]
-    assert await messages(text + b'{"n":4') == [1, 2, 3]
+    assert await messages(text + b'{"ID":4') == [1, 2, 3]
 
 
 @limited
 async def test_idle_stream_ends():
-    assert await messages(b'{"n":1}\n', then=httpx2.ReadTimeout("silence")) == [1]
+    assert await messages(b'{"ID":1}\n', then=httpx2.ReadTimeout("silence")) == [1]
 
 
 @limited
 async def test_a_stream_that_breaks_or_never_ends_its_line_raises():
     with pytest.raises(KvUnavailableError, match="http://one:1: ReadError: reset"):
-        await messages(b'{"n":1}\n', then=httpx2.ReadError("reset"))
+        await messages(b'{"ID":1}\n', then=httpx2.ReadError("reset"))
     with pytest.raises(ProtocolError, match="exceeds 100 bytes"):
         await messages(*[b"x" * 40] * 4)
     with pytest.raises(ProtocolError, match="exceeds 100 bytes"):
@@ -155,16 +156,16 @@ async def test_a_stream_that_breaks_or_never_ends_its_line_raises():
     with pytest.raises(KvUnavailableError, match="leader"):
         await messages(b'{"error":{"grpc_code":14,"message":"no leader"}}\n')
     with pytest.raises(KvUnavailableError, match="leader"):
-        await messages(b'{"n":1}\n{"error":{"grpc_code":14,"message":"no leader"}}')
+        await messages(b'{"ID":1}\n{"error":{"grpc_code":14,"message":"no leader"}}')
     with pytest.raises(KvRefusedError, match="forbidden"):
         await messages(b'{"error":{"grpc_code":7,"message":"forbidden"}}\n')
 
 
 @limited
 async def test_stream_can_be_closed_early():
-    whole = response(200, b'{"n":1}\n{"n":2}\n', b'{"n":3}\n')
+    whole = response(200, b'{"ID":1}\n{"ID":2}\n', b'{"ID":3}\n')
     async with client(whole) as etcd, etcd.stream("watch", {}, 1.0) as stream:
-        assert await anext(stream) == {"n": 1}
+        assert await anext(stream) == Response(lease=1)
 
 
 @limited

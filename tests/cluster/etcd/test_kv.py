@@ -177,7 +177,7 @@ async def test_changes_missed_by_a_watch_are_delivered(server, compacted):
         await a.write("k", "2")
         if compacted:
             answer = await a._client.call("kv/range", {"key": text(b"x")})
-            revision = answer["header"]["revision"]
+            revision = answer.header.revision
             await a._client.call("kv/compaction", {"revision": revision, "physical": True})
         held.released.set()
         assert {(await anext(events)), (await anext(events))} == {
@@ -279,8 +279,9 @@ async def test_a_key_without_a_lease_is_never_written(server):
         await anyio.to_thread.run_sync(server.start)
         await a.write("k", "3")
         assert a._slot._lease not in (0, lease)
-        found = await a._client.call("kv/range", {"key": text(b"/laminar/a/k")})
-        assert found["kvs"][0]["lease"] == str(a._slot._lease)
+        assert await a.read_from("a", "k") == "3"
+        await a._client.call("lease/revoke", {"ID": str(a._slot._lease)})
+        assert await a.read_from("a", "k") is None
 
 
 @limited

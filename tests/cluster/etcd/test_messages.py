@@ -11,7 +11,6 @@ from laminar.cluster.etcd.messages import (
     Change,
     Page,
     WatchResponse,
-    integer,
     page,
     parse,
     parse_watch_response,
@@ -28,6 +27,10 @@ def entry(path, value=b"", revision=5):
     return fields | ({"value": text(value)} if value else {})
 
 
+def parsed(message):
+    return parse(json.dumps(message).encode())
+
+
 def test_page_is_parsed():
     message = {
         "header": HEADER,
@@ -40,15 +43,15 @@ def test_page_is_parsed():
         ],
     }
     changes = (Change(("a", "k"), "1", 5), Change(("b", "e"), "", 5))
-    assert page(message, LAYOUT) == Page(7, 12, changes, unrecognized=2)
+    assert page(parsed(message), LAYOUT) == Page(7, 12, changes, unrecognized=2)
 
 
 def test_omitted_fields_have_defaults():
-    assert page({"header": {"cluster_id": "7"}}, LAYOUT) == Page(7, 0, (), 0)
+    assert page(parsed({"header": {"cluster_id": "7"}}), LAYOUT) == Page(7, 0, (), 0)
     wanted = WatchResponse(
         0, 0, created=False, ended=False, partial=False, changes=(), unrecognized=0
     )
-    assert parse_watch_response({}, LAYOUT) == wanted
+    assert parse_watch_response(parsed({}), LAYOUT) == wanted
 
 
 def test_watch_response_has_the_revision_of_its_last_event():
@@ -58,7 +61,7 @@ def test_watch_response_has_the_revision_of_its_last_event():
         {"kv": entry(b"/l/strange", b"1", 10)},
     ]
     response = parse_watch_response(
-        {"result": {"header": HEADER, "events": events, "fragment": True}}, LAYOUT
+        parsed({"result": {"header": HEADER, "events": events, "fragment": True}}), LAYOUT
     )
     changes = (Change(("a", "k"), "1", 8), Change(("a", "gone"), None, 9))
     assert (response.changes, response.revision, response.partial, response.unrecognized) == (
@@ -67,9 +70,9 @@ def test_watch_response_has_the_revision_of_its_last_event():
         True,
         1,
     )
-    assert parse_watch_response({"result": {"header": HEADER}}, LAYOUT).revision == 12
+    assert parse_watch_response(parsed({"result": {"header": HEADER}}), LAYOUT).revision == 12
     ended = parse_watch_response(
-        {"result": {"header": HEADER, "canceled": True, "compact_revision": "3"}}, LAYOUT
+        parsed({"result": {"header": HEADER, "canceled": True, "compact_revision": "3"}}), LAYOUT
     )
     assert ended.ended
 
@@ -84,7 +87,7 @@ def test_watch_response_has_the_revision_of_its_last_event():
 )
 def test_etcd_errors_are_raised_with_their_code(body, code, detail):
     with pytest.raises(KvRefusedError, match=detail) as failure:
-        parse(json.dumps(body).encode())
+        parsed(body)
     assert failure.value.code == code
 
 
@@ -96,8 +99,13 @@ def test_non_object_response_is_refused(data):
 
 @pytest.mark.parametrize("value", [None, 1.5, "x", [], {}, ""])
 def test_non_integer_revision_is_refused(value):
-    with pytest.raises(ProtocolError, match="revision must be an integer, got"):
-        integer({"revision": value}, "revision")
+    with pytest.raises(ProtocolError, match=r"Expected `int`.*header\.revision"):
+        parsed({"header": {"revision": value}})
+
+
+def test_ids_keep_all_of_their_64_bits():
+    response = parsed({"header": {"cluster_id": str(2**64 - 1)}, "ID": str(1 - 2**63)})
+    assert (response.header.cluster_id, response.lease) == (2**64 - 1, 1 - 2**63)
 
 
 LEAVES = st.none() | st.booleans() | st.integers() | st.text(max_size=8) | st.just("L2wvYS9r")
@@ -117,6 +125,6 @@ TREES = st.recursive(
 def test_any_object_is_read_or_refused(message):
     for read in (page, parse_watch_response):
         try:
-            read(message, LAYOUT)
+            read(parsed(message), LAYOUT)
         except ProtocolError as error:
             assert error.reason == "etcd"  # noqa: PT017
