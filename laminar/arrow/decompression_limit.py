@@ -23,13 +23,13 @@ STORED = -1
 _U32, _I64 = struct.Struct("<I"), struct.Struct("<q")
 
 
-def inflated_bytes(body: bytes | pa.Buffer, start: int = 0) -> int:
-    """Bytes that the compressed buffers in ``body`` from ``start`` on take when inflated.
+def inflated_bytes(body: bytes | pa.Buffer) -> int:
+    """Bytes that the compressed buffers in ``body`` take when inflated.
 
     Raises :class:`~laminar.errors.ProtocolError` (``arrow``) when it is not a series of Arrow
     IPC messages.
     """
-    return sum(inflated_sizes(memoryview(body), start))
+    return sum(inflated_sizes(memoryview(body)))
 
 
 def inflated_sizes(body: memoryview, start: int = 0) -> Iterator[int]:

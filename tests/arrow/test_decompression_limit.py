@@ -54,10 +54,6 @@ def test_incompressible_buffer_counts_at_most_its_size():
     assert inflated_bytes(body_of(batch, "lz4")) in (0, MIB)
 
 
-def test_body_starts_at_the_given_offset():
-    assert inflated_bytes(bytes(8) + body_of(ZEROS, "zstd"), 8) == MIB
-
-
 @pytest.mark.parametrize("compression", CODECS)
 def test_decompression_bomb_is_rejected_before_allocating(compression):
     body = body_of(ZEROS, compression)
