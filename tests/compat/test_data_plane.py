@@ -17,8 +17,6 @@ from tests.compat.releases import PREVIOUS_RELEASE, release
 from tests.shuffle.endpoints import SMALL, cluster
 from tests.wiring import limited, numbered, rows_of
 
-OLDEST_WITH_WIRE_VERSION_4 = "ce2ebc5"
-"""A handshake cannot tell it from the previous release, so it is not refused."""
 KEY = b"k" * 32
 PEER = """
 import dataclasses, sys, anyio, pyarrow as pa
@@ -134,15 +132,12 @@ async def test_the_previous_release_continues_beside_an_idle_input_that_has_stop
         assert int(await line()) == parts[1].num_rows
 
 
-@pytest.mark.parametrize(
-    ("commit", "has_tls"),
-    [(PREVIOUS_RELEASE, False), (PREVIOUS_RELEASE, True), (OLDEST_WITH_WIRE_VERSION_4, True)],
-)
+@pytest.mark.parametrize("has_tls", [False, True])
 @limited
 @pytest.mark.slow
-async def test_a_release_exchanges_rows_in_both_directions(commit, has_tls, tmp_path):
+async def test_the_previous_release_exchanges_rows_in_both_directions(has_tls, tmp_path):
     authority = Authority(tmp_path) if has_tls else None
-    async with with_release_peer(commit, EXCHANGES, authority) as (node, _, line):
+    async with with_release_peer(PREVIOUS_RELEASE, EXCHANGES, authority) as (node, _, line):
         async with node.exchange(["new", "old"], "rows") as exchange:
             await exchange.send(numbered(0, 100))
             await exchange.end()

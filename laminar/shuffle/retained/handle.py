@@ -30,8 +30,7 @@ from laminar.support.redaction import without_secrets
 ALL_ROWS: Final = range(sys.maxsize)
 
 HANDLE_VERSION: Final = 3
-"""Version 2 adds the sources of a merge and the owner, and version 3 the index of a stored output.
-A handle is pickled in the oldest version that has its fields, which earlier releases can read."""
+"""Version 2 adds the sources of a merge and the owner, and 3 the index of a stored output."""
 
 NO_PARTITIONS: Final = np.empty(0, np.uint8)
 
@@ -288,12 +287,10 @@ class ShuffleOutput:
             _pack_array(self._selected),
             _pack_array(self._rows),
             _pack_array(self._sizes),
+            self._owner,
+            None if self._index is None else self._index.packed(),
         )
-        if self._index is not None:
-            return _unpickled, (3, *state, self._owner, self._index.packed())
-        if self._owner is not None or self._is_merged:
-            return _unpickled, (2, *state, self._owner)
-        return _unpickled, (1, *state)
+        return _unpickled, (HANDLE_VERSION, *state)
 
 
 def unreadable_handle(layout: Layout, node: NodeId, output_id: bytes) -> ShuffleOutput:
