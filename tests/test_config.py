@@ -37,7 +37,6 @@ def test_every_limit_has_its_unit_in_its_name():
     assert all(name.endswith(("_bytes", "_max", "_s")) for name in LIMITS)
 
 
-@pytest.mark.filterwarnings("ignore:.*text counts as true")
 def test_a_switch_given_as_text_is_refused():
     with pytest.raises(ConfigError, match="shorten_switch_interval must be True or False"):
         ShuffleConfig(shorten_switch_interval="false")
@@ -169,8 +168,8 @@ def test_limits_of_datagrams_are_checked(settings, message):
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"endpoints": ()}, "a tuple of URLs"),
-        ({"endpoints": "http://one:2379"}, "a tuple of URLs"),
+        ({"endpoints": ()}, "at least one URL"),
+        ({"endpoints": "http://one:2379"}, "put even a single value in a list"),
         ({"endpoints": ("one:2379",)}, "must start with http"),
         ({"prefix": ""}, "prefix must have 1 to 128"),
         ({"prefix": "/laminar/"}, "must not end with '/'"),

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.errors import ConfigError, SchemaError
+from laminar.errors import SchemaError
 
 POLARS_ENUM: Final = b"_PL_ENUM_VALUES2"
 """Field metadata with the categories of a polars Enum, to which the indices refer."""
@@ -20,12 +20,6 @@ _TYPE_KEYS: Final = {
     b"ARROW:extension:metadata": "the parameters of its extension type",
 }
 """Field metadata that decides what the values mean, so that one batch's cannot stand for all."""
-
-
-def check_schema_argument(schema: object) -> None:
-    """Raise ``ConfigError`` unless a caller's ``schema=`` is a schema or ``None``."""
-    if schema is not None and not isinstance(schema, pa.Schema):
-        raise ConfigError(f"schema must be a pyarrow.Schema, got {type(schema).__name__}")
 
 
 class FixedSchema:

@@ -92,11 +92,8 @@ class EtcdConfig:
 
     def __post_init__(self) -> None:
         expand_paths(self, "ca", "certificate", "key", "password_file")
-        endpoints: object = self.endpoints
-        if not isinstance(endpoints, tuple) or not endpoints:
-            raise ConfigError(
-                "endpoints must be a tuple of URLs, at least one: ('http://host:2379',)"
-            )
+        if not self.endpoints:
+            raise ConfigError("endpoints must have at least one URL, such as 'http://host:2379'")
         for endpoint in self.endpoints:
             if not endpoint.startswith(("http://", "https://")):
                 raise ConfigError(

@@ -90,7 +90,7 @@ class Supervisor:
         Raises :class:`~laminar.errors.ConfigError` for an invalid ``count`` or a function that
         cannot be pickled.
         """
-        if not (hasattr(count, "__index__") and 1 <= count <= SHARD_MAX + 1):
+        if not 1 <= count <= SHARD_MAX + 1:
             raise ConfigError(f"a node must have 1 to {SHARD_MAX + 1} shards, got {count}")
         try:
             pickle.dumps((function, initializer))

@@ -14,13 +14,12 @@ from laminar.support.redaction import with_escaped_password
 StorePath: TypeAlias = str | os.PathLike[str]
 
 
-def checked_store(store: object, argument: str = "store") -> str:
+def checked_store(store: StorePath, argument: str = "store") -> str:
     """Return ``store`` as an absolute path or a URI. Raises ``ConfigError``."""
-    text = os.fspath(store) if isinstance(store, os.PathLike) else store
-    if not isinstance(text, str) or not text or "\0" in text:
-        found = repr(text) if isinstance(text, str) else type(store).__name__
+    text = os.fspath(store)
+    if not text or "\0" in text:
         raise ConfigError(
-            f"{argument} must be a shared folder, or a URI like s3://bucket/folder, got {found}"
+            f"{argument} must be a shared folder, or a URI like s3://bucket/folder, got {text!r}"
         )
     if text.lower().startswith("file:"):
         uri = urlsplit(text, allow_fragments=False)

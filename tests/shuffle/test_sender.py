@@ -162,7 +162,7 @@ async def test_wrong_message_or_address_type_is_rejected():
         ShuffleReceiver.bind("b", config=QUICK) as receiver,
         ShuffleSender("a", config=QUICK) as sender,
     ):
-        with pytest.raises(ConfigError, match="an address must be a string"):
+        with pytest.raises(ConfigError, match="addr must be text"):
             sender.register_peer("b", ("127.0.0.1", 4000))
         sender.register_peer("b", receiver.local_addr)
         for wrong in (numbered(0, 1), "text"):

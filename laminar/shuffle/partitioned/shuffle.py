@@ -21,7 +21,7 @@ from anyio.lowlevel import checkpoint
 from laminar.arrow.buffer.partition_buffer import BufferPool, PartitionBuffer, check_no_spill_dir
 from laminar.arrow.codec import empty_batch, has_dictionaries, size_of
 from laminar.arrow.concatenation import Concatenator
-from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
+from laminar.arrow.fixed_schema import without_row_labels
 from laminar.config.sizes import parse_size
 from laminar.errors import (
     NAMED_MAX,
@@ -75,7 +75,6 @@ class PartitionedShuffle(AsyncOnly):
         options = WriteOptions(**keywords)
         routing = options.routing_over(node, nodes, broadcast=broadcast, gather=gather)
         schema, memory_limit, spill_dir = options.schema, options.memory_limit, options.spill_dir
-        check_schema_argument(schema)
         self._routing, self._schema = routing, schema
         if not isinstance(memory_limit, BufferPool):
             try:

@@ -391,20 +391,15 @@ def validate_partitions(partitions: Partitions, count: int) -> Numbers:
     return np.array(numbers, np.int64)
 
 
-def require_handle(argument: object) -> ShuffleOutput:
-    """Return ``argument``, or raise ``ConfigError`` if it is not a handle."""
-    if not isinstance(argument, ShuffleOutput):
-        raise ConfigError(
-            f"expected a handle that write_shuffle returned, got {type(argument).__name__}"
-        )
-    return argument
-
-
 def as_handle_list(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[ShuffleOutput]:
-    """Convert one handle or several to a list. Raises ``ConfigError`` for anything else."""
-    if isinstance(outputs, Iterable):
-        return list(map(require_handle, outputs))
-    return [require_handle(outputs)]
+    """Convert one handle or several to a list. Raises ``ConfigError`` for any other item."""
+    handles = [outputs] if isinstance(outputs, ShuffleOutput) else list(outputs)
+    for handle in handles:  # the check of arguments does not consume an iterator
+        if not isinstance(handle, ShuffleOutput):
+            raise ConfigError(
+                f"expected a handle that write_shuffle returned, got {type(handle).__name__}"
+            )
+    return handles
 
 
 def check_compatible(outputs: Sequence[ShuffleOutput], schema: pa.Schema) -> None:

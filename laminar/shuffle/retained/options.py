@@ -10,7 +10,6 @@ import pyarrow as pa
 from laminar.arrow.buffer.decoding import stored
 from laminar.arrow.buffer.partition_buffer import BufferPool, SpillFolders
 from laminar.arrow.buffer.segments import Numbers
-from laminar.arrow.fixed_schema import check_schema_argument
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
@@ -96,7 +95,6 @@ class ReadOptions(NamedTuple):
         Raises ``ConfigError``, ``PartitionerMismatchError`` and ``SchemaError``.
         """
         handles = with_credentials(as_handle_list(outputs), store)
-        check_schema_argument(schema)
         if schema is not None:
             schema = stored(schema)
             check_compatible(handles, schema)

@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.partition_buffer import PartitionBuffer
 from laminar.arrow.codec import empty_batch
-from laminar.arrow.fixed_schema import check_schema_argument, without_row_labels
+from laminar.arrow.fixed_schema import without_row_labels
 from laminar.errors import SchemaError
 from laminar.shuffle.partitioned.bounded_input import BoundedInput, Placing, Rows
 from laminar.shuffle.partitioned.routing import Routing
@@ -27,7 +27,6 @@ class RowWriter:
     def __init__(
         self, output: Output, routing: Routing, schema: pa.Schema | None, hints: WriteHints
     ) -> None:
-        check_schema_argument(schema)
         self._output = output
         self._routing = routing
         self._schema = schema

@@ -29,12 +29,7 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
-from laminar.shuffle.retained.handle import (
-    ShuffleOutput,
-    as_handle_list,
-    check_readable,
-    require_handle,
-)
+from laminar.shuffle.retained.handle import ShuffleOutput, as_handle_list, check_readable
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.output import Output, run_bytes
@@ -152,7 +147,7 @@ class RetainedOutputs:
 
     async def copy(self, source: ShuffleOutput, options: WriteOptions) -> ShuffleOutput:
         """Copy ``source`` to this node; see :meth:`laminar.Node.copy_output`."""
-        (source,) = share_credentials([require_handle(source)], options.store)
+        (source,) = share_credentials([source], options.store)
         schema = source.schema
         if options.owner is None and options.store is None:
             options = options._replace(owner=source.owner)
@@ -236,10 +231,6 @@ class RetainedOutputs:
 
     async def outputs(self, name: str | None) -> list[ShuffleOutput]:
         """List the handles of the finished outputs; see :meth:`laminar.Node.list_outputs`."""
-        if not isinstance(name, str | None):
-            raise ConfigError(
-                f"list_outputs takes the name of a shuffle, got {type(name).__name__}"
-            )
         return await in_thread(partial(_readable_handles, self.store.list_outputs(name)), None)
 
     def member_changed(
@@ -300,7 +291,7 @@ class RetainedOutputs:
 
     async def drop_output(self, output: ShuffleOutput) -> None:
         """Free one output of this node or of a store; see :meth:`laminar.Node.drop_output`."""
-        if require_handle(output).node not in (self.store.node, ""):
+        if output.node not in (self.store.node, ""):
             raise ConfigError(
                 f"{self.store.node} does not hold {output}: drop it on {output.node}, or call "
                 "drop_outputs"

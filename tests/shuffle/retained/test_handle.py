@@ -75,10 +75,12 @@ def test_misuse_is_refused(node):
         ([output], [4], "0 to 3, got 4"),
         ([output], [-1], "0 to 3, got -1"),
         ([output], [1, 1], "listed twice"),
-        ([output], "1", "must be integers"),
+        ([output], "1", "partitions must be a whole number"),
+        ([output], iter("1"), "must be integers"),
         ([output], [True, False], "not booleans"),
         ([output, node.copy_output(output)], None, "one handle per task"),
-        ("s", None, "expected a handle"),
+        ("s", None, "outputs must be a ShuffleOutput"),
+        (iter([output, "s"]), None, "expected a handle"),
     ]:
         with pytest.raises(laminar.ConfigError, match=message):
             node.read_shuffle(outputs, partitions)
