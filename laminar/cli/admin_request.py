@@ -6,19 +6,15 @@ import argparse
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
 
 import anyio
 
 from laminar.admin.client import AdminClient
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
-from laminar.cli.streams import give_up, print_error
+from laminar.cli.streams import EXIT_FAILURE, EXIT_OK, give_up, print_error
 from laminar.cli.text import one_line
 from laminar.config.secret_file import read_secret
 from laminar.errors import ConfigError, LaminarError
-
-EXIT_OK: Final = 0
-EXIT_FAILURE: Final = 1
 
 
 def admin_request(

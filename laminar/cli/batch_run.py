@@ -10,7 +10,6 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing, redirect_stdout, suppress
-from typing import Final
 
 import anyio
 
@@ -20,13 +19,10 @@ from laminar.batch.request.options import ReportOptions
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.display import StreamDisplay
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
-from laminar.cli.streams import print_error, settle
+from laminar.cli.streams import EXIT_FAILURE, print_error, settle
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError, ResumeError
 from laminar.support.units import count
-
-EXIT_OK: Final = 0
-EXIT_FAILURE: Final = 1
 
 
 class _Signalled(KeyboardInterrupt):

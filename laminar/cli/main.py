@@ -26,13 +26,12 @@ from laminar.cli.options import (
     top,
 )
 from laminar.cli.options import map as map_options
-from laminar.cli.streams import open_closed, print_error, settle
+from laminar.cli.streams import EXIT_INTERRUPTED, open_closed, print_error, settle
 from laminar.errors import ConfigError
 from laminar.support.option_names import spelling
 from laminar.support.redaction import without_secrets
 
 EXIT_USAGE: Final = 2
-EXIT_INTERRUPTED: Final = 130
 
 _DASHBOARD_AT: Final = re.compile(r"(^| )--dashboard(=| [\w.:\[\]-]*:\d+( |$))")
 """Python's ``dashboard="HOST:PORT"`` as a flag, which would take the address for an input."""

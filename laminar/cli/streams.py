@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
-from typing import TextIO
+from collections.abc import Iterable
+from typing import Final, TextIO
 
 from laminar.support.redaction import without_secrets
+
+EXIT_OK: Final = 0
+EXIT_FAILURE: Final = 1
+EXIT_INTERRUPTED: Final = 130
 
 
 def open_closed() -> None:
@@ -29,6 +35,27 @@ def print_error(text: str) -> None:
         print(without_secrets(text), file=sys.stderr, flush=True)
     except OSError:
         give_up(sys.stderr)
+
+
+def print_lines(lines: Iterable[str]) -> str:
+    """Print to standard output; returns the reason for a failure other than a broken pipe."""
+    try:
+        sys.stdout.writelines(f"{line}\n" for line in lines)
+        sys.stdout.flush()
+    except BrokenPipeError:  # the reader has what it wants
+        return ""
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
+def print_result(lines: Iterable[str]) -> int:
+    """Print the result of a command, or why that failed; returns the exit code."""
+    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack a character of the result
+        sys.stdout.reconfigure(errors="backslashreplace")
+    if failure := print_lines(lines):
+        print_error(f"laminar: cannot write to standard output: {failure}")
+    return EXIT_FAILURE if failure else EXIT_OK
 
 
 def settle() -> None:

@@ -7,7 +7,7 @@ import json
 import secrets
 from typing import Final
 
-from laminar.cli.admin_request import EXIT_OK
+from laminar.cli.streams import EXIT_OK
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
 from laminar.security import keyring_file

@@ -9,8 +9,8 @@ from dataclasses import asdict
 from pathlib import Path
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import EXIT_FAILURE, EXIT_OK, admin_request
-from laminar.cli.streams import print_error
+from laminar.cli.admin_request import admin_request
+from laminar.cli.streams import EXIT_FAILURE, EXIT_OK, print_error
 from laminar.cli.text import one_line
 from laminar.errors import AdminRefusedError, ConfigError, NewerFormatError, StoreError
 from laminar.metadata.backup import Recovered, decode_backup, recover, restore

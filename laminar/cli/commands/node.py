@@ -13,13 +13,13 @@ from datetime import UTC, datetime
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import anyio
 
 from laminar.cli.options.common import node_settings
 from laminar.cli.signals import until_signal
-from laminar.cli.streams import give_up, print_error
+from laminar.cli.streams import EXIT_FAILURE, EXIT_OK, give_up, print_error
 from laminar.cli.text import one_line, printable
 from laminar.config import ADMIN_ADDR, ShardsConfig
 from laminar.errors import ConfigError, LaminarError
@@ -29,9 +29,6 @@ from laminar.node.node import Node
 from laminar.node.settings import read_config
 from laminar.sharding.run_shards import Supervisor
 from laminar.sharding.shard import ShardFunction
-
-EXIT_OK: Final = 0
-EXIT_FAILURE: Final = 1
 
 Work: TypeAlias = Callable[[anyio.CancelScope], Awaitable[None]]
 """Runs the node, which leaves the cluster when the scope is cancelled."""

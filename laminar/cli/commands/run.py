@@ -14,7 +14,7 @@ import cloudpickle
 
 from laminar.batch.request.worker_options import HostingOptions
 from laminar.cli.options.workers import parsed_options
-from laminar.cli.streams import print_error
+from laminar.cli.streams import EXIT_FAILURE, EXIT_INTERRUPTED, print_error
 from laminar.cli.text import one_line
 from laminar.errors import ConfigError, LaminarError, WorkerError
 from laminar.flow import Job
@@ -23,8 +23,6 @@ from laminar.node.settings import read_config
 from laminar.support.option_names import spelling
 from laminar.support.paths import user_path
 
-EXIT_FAILURE: Final = 1
-EXIT_INTERRUPTED: Final = 130
 MODULE: Final = "laminar_job"
 VARIABLE: Final = "job"
 

@@ -18,12 +18,12 @@ from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.batch.summary import Summary
-from laminar.cli.arguments import columns, utf8
-from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display
+from laminar.cli.arguments import column_list, utf8
+from laminar.cli.batch_run import run_monitored, run_with_display
 from laminar.cli.options.inputs import input_options
 from laminar.cli.options.outputs import output_options
 from laminar.cli.options.workers import parsed_options
-from laminar.cli.streams import print_error
+from laminar.cli.streams import EXIT_OK, print_error, print_lines, print_result
 from laminar.cli.text import preview_lines, summary_lines
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
@@ -86,7 +86,7 @@ def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     inputs = [NamedInput("", sources, (), reading)]
     return JobSpec(
         inputs=sources,
-        by=tuple(column for by in arguments.by for column in columns(utf8(by, "--by"))),
+        by=column_list(arguments.by, "--by"),
         out=out_or_default(arguments.out, writing, inputs, resume=resume),
         reading=reading,
         writing=writing,
@@ -140,11 +140,9 @@ def _dry_run(spec: JobSpec, as_json: bool) -> int:
     found = preview(spec)
     for note in found.notes:
         print_error(f"laminar: note: {note}")
-    text = json.dumps(dataclasses.asdict(found)) if as_json else "\n".join(preview_lines(found))
-    failure = _print(text)
-    if failure:
-        print_error(f"laminar: cannot write to standard output: {failure}")
-    return EXIT_FAILURE if failure else EXIT_OK
+    return print_result(
+        [json.dumps(dataclasses.asdict(found))] if as_json else preview_lines(found)
+    )
 
 
 def print_notes(summary: Summary) -> None:
@@ -159,21 +157,10 @@ def print_summary(summary: Summary, as_json: bool, quiet: bool) -> int:
     """Print the summary; returns the exit code."""
     print_notes(summary)
     if as_json:
-        failure = _print(json.dumps(json_object(summary)))
+        failure = print_lines([json.dumps(json_object(summary))])
     else:
-        failure = "" if quiet else _print("\n".join(summary_lines(summary)))
+        failure = "" if quiet else print_lines(summary_lines(summary))
     if failure:
         what = f"the summary cannot be written: {failure}"
         print_error(f"laminar: {what}; the output in {summary.output} is complete")
     return EXIT_UNREPORTED if failure else EXIT_OK
-
-
-def _print(text: str) -> str:
-    """Print to standard output; returns the reason for a failure other than a broken pipe."""
-    try:
-        print(text, flush=True)
-    except BrokenPipeError:  # the reader closed the pipe
-        return ""
-    except OSError as error:
-        return error.strerror or str(error)
-    return ""

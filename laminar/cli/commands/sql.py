@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import io
 import json
-import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -24,12 +22,12 @@ from laminar.batch.request.sizing import Sizing
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
 from laminar.cli.arguments import utf8
-from laminar.cli.batch_run import EXIT_FAILURE, EXIT_OK, run_monitored, run_with_display
+from laminar.cli.batch_run import run_monitored, run_with_display
 from laminar.cli.commands import shuffle
 from laminar.cli.commands.map import input_arguments
 from laminar.cli.options.outputs import output_options
 from laminar.cli.result_table import json_lines, table_lines
-from laminar.cli.streams import print_error
+from laminar.cli.streams import print_result
 from laminar.cli.text import printable
 from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
@@ -62,9 +60,9 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         job, analyzed = replace(job, text=text), heading == "analyze"
         monitor.is_watched |= analyzed
         if heading == "explain" and arguments.json:
-            return _print([json.dumps({"plan": explain(job, cache)})])
+            return print_result([json.dumps({"plan": explain(job, cache)})])
         if arguments.explain or heading == "explain":
-            return _print([explain(job, cache)])
+            return print_result([explain(job, cache)])
         if cluster := open_cluster(options, sizing, is_elastic=True):
             kept.callback(cluster.close)
             job = replace(job, spec=job.spec.resized(cluster.size))
@@ -83,10 +81,12 @@ def _run(arguments: argparse.Namespace, monitor: Monitor) -> int:
         if job.writes_files:
             return shuffle.print_summary(summary, arguments.json, arguments.quiet)
         if not analyzed:
-            return _print_result(job, arguments.json, summary)
+            return _print_rows(job, arguments.json, summary)
     if arguments.json:
-        return _print([json.dumps(shuffle.json_object(summary) | {"plan": monitor.analysis()})])
-    return _print(map(printable, monitor.analysis().split("\n")))
+        return print_result(
+            [json.dumps(shuffle.json_object(summary) | {"plan": monitor.analysis()})]
+        )
+    return print_result(map(printable, monitor.analysis().split("\n")))
 
 
 def sizing_of(arguments: argparse.Namespace) -> Sizing:
@@ -142,21 +142,7 @@ def _parameters(given: Sequence[str]) -> dict[str, object]:
     return values
 
 
-def _print_result(job: SqlJob, as_json: bool, summary: Summary) -> int:
+def _print_rows(job: SqlJob, as_json: bool, summary: Summary) -> int:
     shuffle.print_notes(summary)
     rows = read_result(Path(job.spec.out), ExitStack())
-    return _print(json_lines(rows) if as_json else table_lines(rows))
-
-
-def _print(lines: Iterable[str]) -> int:
-    if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may lack a character of the result
-        sys.stdout.reconfigure(errors="backslashreplace")
-    try:
-        sys.stdout.writelines(f"{line}\n" for line in lines)
-        sys.stdout.flush()
-    except BrokenPipeError:  # the reader has what it wants
-        pass
-    except OSError as error:
-        print_error(f"laminar: cannot write to standard output: {error.strerror or error}")
-        return EXIT_FAILURE
-    return EXIT_OK
+    return print_result(json_lines(rows) if as_json else table_lines(rows))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.cli.options.common import Adder, run_name, size
+from laminar.cli.options.common import Adder, run_name
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.shuffle import add_execution_options, add_job_options
@@ -61,7 +61,7 @@ def register(add_parser: Adder) -> None:
         metavar="NAME",
         help="name this run, and resume only a run with the same name, even if its query differed",
     )
-    add_output_options(parser, size)
+    add_output_options(parser)
     add_execution_options(parser)
 
 

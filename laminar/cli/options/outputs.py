@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable
 
 from laminar.cli.arguments import column_list, utf8
+from laminar.cli.options.common import size
 from laminar.errors import ConfigError
 from laminar.io.output_options import OutputOptions
 
 
-def add_output_options(parser: argparse.ArgumentParser, size: Callable[[str], int]) -> None:
-    """Add the output options; ``size`` parses a value such as ``512MiB``."""
+def add_output_options(parser: argparse.ArgumentParser) -> None:
+    """Add the output options."""
     add = parser.add_argument_group("files").add_argument
     add(
         "--sort-by",

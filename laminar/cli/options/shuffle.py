@@ -6,7 +6,7 @@ import argparse
 from typing import Final
 
 from laminar.batch.request.options import DASHBOARD_ADDR
-from laminar.cli.options.common import Adder, folder, run_name, size
+from laminar.cli.options.common import Adder, folder, run_name
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.workers import add_worker_flags
@@ -111,7 +111,7 @@ def register(add_parser: Adder) -> None:
         "partition (default 120)",
     )
     add_input_options(shuffle)
-    add_output_options(shuffle, size)
+    add_output_options(shuffle)
     add_execution_options(shuffle)
 
 

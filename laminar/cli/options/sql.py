@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from laminar.cli.options.common import Adder, size
+from laminar.cli.options.common import Adder
 from laminar.cli.options.map import add_named_inputs
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.shuffle import add_execution_options, add_job_options
@@ -56,5 +56,5 @@ def register(add_parser: Adder) -> None:
     )
     add_job_options(parser)
     parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
-    add_output_options(parser, size)
+    add_output_options(parser)
     add_execution_options(parser, json_help="print JSON: the summary, or without --out each row")
