@@ -145,11 +145,6 @@ async def serve(ticket: Ticket, current: _Current) -> None:
     Raises :class:`~laminar.errors.PeerUnreachableError` if the driver is unreachable, and
     :class:`~laminar.errors.PeerLostError` if it disconnects without a goodbye.
     """
-    if not hasattr(ticket, "options"):  # it was pickled by an earlier release
-        raise WorkerError(
-            f"{platform.node()} has a later version of Laminar than the driver: install the same "
-            "versions on both"
-        )
     local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
     config = bus_config(ticket.key, options, local)
     incarnation = Incarnation(time.time_ns())
