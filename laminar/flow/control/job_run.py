@@ -125,6 +125,8 @@ class JobRun:
                 progress = run_in_thread(work, self._caller)
         except BaseExceptionGroup as group:  # the group means nothing to the job's author
             raise root_cause(group).with_traceback(None) from None
+        except KeyboardInterrupt as interrupt:  # nor does the traceback of the wait
+            raise interrupt.with_traceback(None) from None
         if progress is not None:
             if self._available_now:
                 end_run(self.store, self.name, progress.checkpoint)

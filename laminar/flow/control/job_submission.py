@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import ExitStack
-from functools import wraps
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 from laminar import flow
 from laminar.config import WORKERS_MAX, JobConfig
@@ -29,24 +27,7 @@ from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 from laminar.support.interrupts import passes_interrupts
 
-_T = TypeVar("_T")
-_P = ParamSpec("_P")
 
-
-def _with_plain_interrupt(function: Callable[_P, _T]) -> Callable[_P, _T]:
-    """Ctrl-C is the usual end of a stream, and the traceback of the wait tells nothing."""
-
-    @wraps(function)
-    def call(*args: _P.args, **kwargs: _P.kwargs) -> _T:
-        try:
-            return function(*args, **kwargs)
-        except KeyboardInterrupt as interrupt:
-            raise interrupt.with_traceback(None) from None
-
-    return call
-
-
-@_with_plain_interrupt
 @checks_arguments(job="a stream without a sink is no job, so end it with .write(sink)")
 @passes_interrupts
 def run(

@@ -160,7 +160,8 @@ def test_an_interrupt_is_raised_without_the_traceback_of_the_job(numbers):
     job = flow.read(flow.folder(numbers / "in")).write(flow.parquet(numbers / "out"))
     with pytest.raises(KeyboardInterrupt) as caught:
         flow.run(job, workers=1, store=numbers / "state", on_progress=interrupt)
-    assert "".join(traceback.format_exception(caught.value)).count("File ") == 2
+    printed = "".join(traceback.format_exception(caught.value))
+    assert printed.count("File ") == 6  # this test, flow.run with its decorators, and JobRun
 
 
 class Table:
