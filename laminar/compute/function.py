@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from numbers import Integral
 from typing import TYPE_CHECKING, Any
 
 from laminar.batch.worker.calls import raised_by_user
@@ -65,9 +64,8 @@ class BatchFunction:
     batch_rows: int | None
 
     def __post_init__(self) -> None:
-        rows: object = self.batch_rows
-        if rows is not None:
-            if isinstance(rows, bool) or not isinstance(rows, Integral) or rows < 1:
+        if (rows := self.batch_rows) is not None:
+            if isinstance(rows, bool) or rows < 1:
                 raise ConfigError(f"batch_rows must be a whole number from 1, got {rows!r}")
             object.__setattr__(self, "batch_rows", min(int(rows), sys.maxsize))
         target = _without_partials(self.function)

@@ -91,9 +91,9 @@ class Catalog:
         entries = {name: entry for name, entry in self.entries.items() if name not in dropped}
         return Catalog(entries, self.views.without(dropped))
 
-    def check_available(self, name: object, replaceable_kinds: Iterable[str], remedy: str) -> None:
+    def check_available(self, name: str, replaceable_kinds: Iterable[str], remedy: str) -> None:
         """Raise ``ConfigError`` unless ``name`` is unused, or exactly names a replaceable entry."""
-        if not isinstance(name, str) or not name:
+        if not name:
             raise ConfigError(f"the name of a table must be text that is not empty, got {name!r}")
         existing_name, kind = self.find(name)
         if kind is None:

@@ -19,13 +19,7 @@ import pyarrow as pa
 
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.hosts import serve_if_agent
-from laminar.batch.request.inputs import (
-    DATA_REMEDY,
-    Data,
-    checked_data,
-    with_options,
-    with_own_options,
-)
+from laminar.batch.request.inputs import DATA_REMEDY, Data, with_options, with_own_options
 from laminar.batch.request.keywords import InputKeywords, ReadKeywords, accepts_options
 from laminar.batch.request.options import (
     CallOptions,
@@ -107,7 +101,7 @@ class Context(FunctionMethods):
         self._callers: list[Caller] = []
         """The calls that have not returned, oldest first."""
         self._dashboard: DashboardServer | None = None
-        data = {} if inputs is None else checked_data(inputs)
+        data = dict(inputs or {})
         named_inputs = with_options(state.describe_inputs(data), read_options.given)
         serve_if_agent(worker_options)
         caller = state.job_runner.pools.caller
@@ -118,7 +112,7 @@ class Context(FunctionMethods):
     ) -> None:
         state = self._state
         with ExitStack() as cleanup:
-            if ReportOptions(dashboard=dashboard).dashboard:  # also validates the argument
+            if dashboard:
                 from laminar.batch.report import server  # an HTTP server is slow to import
 
                 self._dashboard = cleanup.enter_context(server.DashboardServer(dashboard))
@@ -312,8 +306,7 @@ class Context(FunctionMethods):
         # Imported late, so that map_partitions alone does not wait for the query planner to load.
         from laminar.context.sql_call import SqlCall
 
-        data = {} if inputs is None else checked_data(inputs)
-        options.update(query=query, data=data, explain=explain)
+        options.update(query=query, data=dict(inputs or {}), explain=explain)
         return self._run_job(SqlCall, str(query), options)
 
     def _run_job(self, kind: type[Call[_T]], title: str, options: Mapping[str, Any]) -> _T:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from laminar.batch.request.inputs import STREAM, Data, checked_data
+from laminar.batch.request.inputs import STREAM, Data
 from laminar.batch.request.options import Columns, PerInput
 from laminar.batch.request.spec import NamedInput
 from laminar.context.catalog import Catalog
@@ -43,17 +43,17 @@ def resolve_function_inputs(
         inputs = _default_input_names(kinds, by)
     data: dict[str, Data] = {}
     names: list[str] = []
-    if isinstance(inputs, Mapping) or not kinds:  # with an empty catalog, only data is valid
-        data = checked_data(inputs)
+    if isinstance(inputs, Mapping):
+        data = dict(inputs)
     else:
-        names = _validate_names(inputs, kinds)
+        names = _validate_names(list(inputs), kinds)
 
     broadcast_names = [broadcast] if isinstance(broadcast, str) else list(broadcast)
     if isinstance(broadcast, Mapping):
         duplicates = data.keys() & broadcast.keys()
         if duplicates:
             raise ConfigError(f"both inputs and broadcast have data for {min(duplicates)!r}")
-        data |= checked_data(broadcast)
+        data |= broadcast
 
     known = [name for name in dict.fromkeys(names + broadcast_names) if name in kinds]
     from_catalog = [_input_from_catalog(catalog, name) for name in known if name not in data]
@@ -79,10 +79,9 @@ def _default_input_names(kinds: Mapping[str, str], by: PerInput[Columns]) -> lis
     return [name for name, kind in kinds.items() if kind == "input"]
 
 
-def _validate_names(inputs: object, kinds: Mapping[str, str]) -> list[str]:
-    if not isinstance(inputs, Sequence) or isinstance(inputs, str) or len(inputs) == 0:
+def _validate_names(names: list[str], kinds: Mapping[str, str]) -> list[str]:
+    if not (names and kinds):
         raise ConfigError("inputs must map names to data, or list inputs of the context")
-    names = list(inputs)
     for name in names:
         if name not in kinds:
             raise ConfigError(f"there is no input {name!r}: the context has {', '.join(kinds)}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
 
-from laminar.batch.request.inputs import DATA_REMEDY, Data, checked_data
+from laminar.batch.request.inputs import DATA_REMEDY, Data
 from laminar.batch.request.keywords import accepts_options
 from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.request.worker_options import WorkerKeywords
@@ -107,8 +107,7 @@ def sql(
     Requires the ``sql`` extra. For several queries, use a :class:`~laminar.Context`, which starts
     the workers once and keeps tables.
     """
-    data = {} if inputs is None else checked_data(inputs)
-    return single_call("sql", query, data, explain=explain, **options)  # type: ignore[no-any-return]
+    return single_call("sql", query, inputs or {}, explain=explain, **options)  # type: ignore[no-any-return]
 
 
 @overload
@@ -177,7 +176,7 @@ def map_partitions(
     function fails, or another :class:`~laminar.errors.LaminarError`. A job that fails
     publishes nothing.
     """
-    return single_call("map_partitions", function, checked_data(inputs), by=by, **options)  # type: ignore[no-any-return]
+    return single_call("map_partitions", function, inputs, by=by, **options)  # type: ignore[no-any-return]
 
 
 @overload

@@ -21,6 +21,7 @@ from laminar.context.catalog import Catalog, CatalogEntry
 from laminar.context.engine_threads import check_engine_threads
 from laminar.context.runner import JobRunner
 from laminar.context.storage import Storage, has_distributed_data
+from laminar.errors import ConfigError
 from laminar.io.input_options import InputOptions
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
@@ -50,6 +51,8 @@ class ContextState:
 
         Data that is not in files has the placeholder ``STREAM`` as its source until it is staged.
         """
+        if not all(isinstance(name, str) for name in data):
+            raise ConfigError("inputs must map names to data, like {'orders': 'orders/'}")
         sources = {name: input_names(value, f"input {name!r}") for name, value in data.items()}
         return make_named_inputs(sources, InputOptions(), **self._default_read_options)
 

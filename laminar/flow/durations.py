@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Final, SupportsFloat, TypeAlias
+from typing import Final, TypeAlias
 
 from laminar.errors import ConfigError
 from laminar.support.numpy_scalars import python_value
@@ -19,7 +19,7 @@ def micros(duration: Duration, what: str) -> int:
     """A validated duration in microseconds; ``what`` names the argument in the error."""
     given = python_value(duration)
     seconds = given.total_seconds() if isinstance(given, timedelta) else given
-    if not isinstance(seconds, SupportsFloat) or not 0 <= float(seconds) < float("inf"):
+    if not 0 <= seconds < float("inf"):
         raise ConfigError(f"{what} must be a number of seconds or a timedelta, got {duration!r}")
     return round(min(float(seconds), DURATION_MAX_S) * 1_000_000)
 

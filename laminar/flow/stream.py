@@ -65,13 +65,10 @@ class Stream:
         """Keep the rows for which ``condition``, an Arrow expression or a function, is true."""
         return self._then(steps.Filter(condition))
 
+    @checks_arguments(others="merge streams before key_by")
     def union(self, *others: Stream) -> Stream:
         """Merge streams that have the same columns, keeping duplicates."""
         for other in others:
-            if not isinstance(other, Stream):
-                raise ConfigError(
-                    f"others must be streams before key_by, got {type(other).__name__}"
-                )
             if other.time != self.time:
                 raise ConfigError(
                     f"the streams of a union need the same event-time column, got {self.time!r} "
@@ -157,6 +154,7 @@ class KeyedStream:
     spans: steps.Window | steps.Session | steps.Whole | None = None
     expiry: steps.Ttl | None = None
 
+    @checks_arguments(late="pass one such as flow.parquet(…)")
     def window(
         self,
         length: Duration | None = None,
@@ -191,6 +189,7 @@ class KeyedStream:
             check_timezone(timezone, every_us)
         return replace(self, spans=steps.Window(time, length_us, every_us, late, timezone))
 
+    @checks_arguments(late="pass one such as flow.parquet(…)")
     def session(self, gap: Duration, *, late: Sink | None = None) -> KeyedStream:
         """Group each key's rows into sessions, which end after ``gap`` without a row.
 
@@ -207,6 +206,7 @@ class KeyedStream:
         """Emit each key's result once, when all input has been read."""
         return replace(self, spans=steps.Whole())
 
+    @checks_arguments()
     def ttl(self, duration: Duration) -> KeyedStream:
         """Drop a key's running state when the watermark is ``duration`` past its latest row.
 
@@ -299,7 +299,7 @@ class KeyedStream:
         """
         names = [by] if isinstance(by, str) else list(by)
         directions = descending if isinstance(descending, Sized) else [descending] * len(names)
-        if n < 1 or n != int(n):
+        if n < 1:
             raise ConfigError(f"n must be a positive integer, got {n!r}")
         if not names or len(names) != len(directions):
             raise ConfigError("top needs at least one sort column, and one `descending` for each")
@@ -442,10 +442,11 @@ def read(source: Source, *, name: str | None = None) -> Stream:
     return Stream(Step(steps.Read(source, _checked_name(name))))
 
 
+@checks_arguments(jobs="end each stream with .write(sink)")
 def combine(*jobs: Job) -> Job:
     """One job with the sinks of all ``jobs``. Streams that they share are computed once."""
-    if not jobs or not all(isinstance(job, Job) for job in jobs):
-        raise ConfigError("combine takes one or more jobs: end each stream with .write(sink)")
+    if not jobs:
+        raise ConfigError("combine takes one or more jobs")
     writes = [step for job in jobs for step in (job.last, *job.others)]
     sinks = [step.operation.sink for step in writes if isinstance(step.operation, steps.Write)]
     if any(sinks.count(sink) > 1 for sink in sinks):

@@ -99,6 +99,7 @@ class JobTester:
         for worker, reader in self._open_readers(source):
             self._apply(worker, reader.advance_to(_instant(time)))
 
+    @checks_arguments()
     def advance_clock(self, duration: Duration) -> None:
         """Let wall-clock time pass, which drives processing time and idle timeouts."""
         elapsed_us = micros(duration, "duration")

@@ -80,10 +80,6 @@ class CsvOptions:
             raise ConfigError(
                 f"{spell('--csv-date-order')} must be dmy or mdy, got {self.date_order!r}"
             )
-        if any(hasattr(kind, "__arrow_c_schema__") for kind in dict(self.types or {}).values()):
-            raise ConfigError(
-                f"{spell('--csv-types')} takes the names of types as text, such as 'int32'"
-            )
         if self.skip_lines < 0:
             raise ConfigError(
                 f"{spell('--csv-skip')} must be a number of lines, got {self.skip_lines}"

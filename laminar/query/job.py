@@ -53,8 +53,6 @@ class SqlJob:
     def of(cls, text: str, spec: JobSpec, *, writes_files: bool, **options: Any) -> SqlJob:
         """Validate a request, and adapt it to its target table. Raises ``ConfigError``."""
         check_version()
-        if not isinstance(text, str):
-            raise ConfigError(f"the query must be text, got {type(text).__name__}")
         text = text.removeprefix("\N{BYTE ORDER MARK}")  # from a file that was saved on Windows
         check_table_names([named_input.name for named_input in spec.named_inputs])
         if not writes_files and spec.writing != OutputOptions():

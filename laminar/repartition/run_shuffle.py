@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
@@ -42,7 +42,7 @@ from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
 from laminar.batch.summary import Summary, log_notes
 from laminar.errors import ConfigError
 from laminar.hosting.local import LocalHost
-from laminar.io.input_options import CsvOptions, InputOptions
+from laminar.io.input_options import InputOptions
 from laminar.partition.hash_names import HashName
 from laminar.repartition.__main__ import WORKER_MODULE, worker_arguments
 from laminar.support.numpy_scalars import python_value
@@ -158,7 +158,7 @@ def run_shuffle(
             by=column_names(by),
             seed=seed,
             out=out,
-            reading=replace(source.reading, csv=_with_text(source.reading.csv)),
+            reading=source.reading,
             **writing.spec_fields(split_hot_keys=bool(split_hot_keys)),
             partitions=python_value(partitions),
             hash=hash,
@@ -187,22 +187,6 @@ def run_shuffle(
 
         summary = run_in_thread(partial(run_job, spec, monitor.on_progress, machines, monitor))
         return log_notes(monitor.finished(summary), monitor.snapshot.losses)
-
-
-def _with_text(csv: CsvOptions) -> CsvOptions:
-    """Decode the names and markers that are bytes, which would reach the workers as base64."""
-    for option in ("names", "nulls"):
-        values = getattr(csv, option, None)
-        if isinstance(values, list | tuple | set | frozenset) and values:
-            decoded: dict[str, Any] = {option: tuple(map(_text, values))}
-            csv = replace(csv, **decoded)
-    return csv
-
-
-def _text(value: object) -> object:
-    with suppress(UnicodeDecodeError):  # a file with such bytes is refused
-        return value.decode() if isinstance(value, bytes | bytearray) else value
-    return value
 
 
 def _preview(spec: JobSpec) -> Preview:

@@ -68,7 +68,7 @@ def test_invalid_parameters_and_zones_are_refused(keys):
         run("select ?", keys, params=[1])
     with pytest.raises(ConfigError, match=r"parameter \$n has no SQL type"):
         laminar.sql("select $n", params={"n": object()})
-    with pytest.raises(ConfigError, match="a dict or a list"):
+    with pytest.raises(ConfigError, match="a mapping or a list"):
         laminar.sql("select $1", params="text")
     for zone in ("Mars/Olympus", "+25:00", "", "../UTC"):
         with pytest.raises(ConfigError, match="unknown time zone"):

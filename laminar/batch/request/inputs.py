@@ -72,13 +72,6 @@ def input_names(data: Data, argument: str = "data") -> tuple[str, ...]:
     return tuple(paths)
 
 
-def checked_data(inputs: object) -> dict[str, Data]:
-    """Copy the argument ``inputs``, which must map names to data, or raise ``ConfigError``."""
-    if not isinstance(inputs, Mapping) or not all(isinstance(name, str) for name in inputs):
-        raise ConfigError("inputs must map names to data, like {'orders': 'orders/'}")
-    return dict(inputs)
-
-
 def make_named_inputs(
     sources: Mapping[str, tuple[str, ...]], reading: InputOptions, **options: Any
 ) -> tuple[NamedInput, ...]:

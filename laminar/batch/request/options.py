@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import date, time
 from decimal import Decimal
-from numbers import Integral, Real
+from numbers import Integral
 from typing import Any, Final, TypeAlias, TypeVar
 
 from laminar.config.sizes import size_bytes
@@ -118,11 +118,10 @@ class CallOptions:
     task_timeout_s: float | None = None
 
     def __post_init__(self) -> None:
-        retries = self.retries
-        if retries is not None and not (_is_number(retries, Integral) and retries >= 0):
+        retries, timeout_s = self.retries, self.task_timeout_s
+        if retries is not None and (isinstance(retries, bool) or retries < 0):
             raise ConfigError(f"retries must be a whole number from 0, got {retries!r}")
-        timeout_s = self.task_timeout_s
-        if timeout_s is not None and not (_is_number(timeout_s, Real) and timeout_s > 0):
+        if timeout_s is not None and (isinstance(timeout_s, bool) or not timeout_s > 0):
             raise ConfigError(f"task_timeout_s must be more than 0 seconds, got {timeout_s!r}")
 
     @property
@@ -141,16 +140,12 @@ class ReportOptions:
     dashboard: bool | str = False
 
     def __post_init__(self) -> None:
-        path = os.fspath(self.report) if isinstance(self.report, os.PathLike) else self.report
+        path = None if self.report is None else os.fspath(self.report)
         # Requiring the extension also keeps the report from replacing an input.
-        is_html_path = isinstance(path, str) and re.fullmatch(_LOCAL_HTML_PATH, path)
-        if path is not None and not is_html_path:
+        if path is not None and not re.fullmatch(_LOCAL_HTML_PATH, path):
             raise ConfigError(
                 f"{spell('--report')} must be a local path that ends in .html, got {path!r}"
             )
-        dashboard: object = self.dashboard
-        if not isinstance(dashboard, bool | str | None):
-            raise ConfigError(f'dashboard must be True or "HOST:PORT", got {dashboard!r}')
 
 
 def _named_partition(replace_partitions: object) -> tuple[tuple[str, str | None], ...]:
@@ -173,10 +168,6 @@ def _named_partition(replace_partitions: object) -> tuple[tuple[str, str | None]
         else:
             raise ConfigError(f"{usage}, got {value!r} for {column!r}")
     return tuple(keys)
-
-
-def _is_number(value: object, number_type: type) -> bool:
-    return isinstance(value, number_type) and not isinstance(value, bool)
 
 
 def column_names(columns: Columns) -> tuple[str, ...]:

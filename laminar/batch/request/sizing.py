@@ -144,9 +144,5 @@ def least_memory_bytes(partitions: int, workers: int) -> int:
 
 
 def _check_range(option: str, value: int | None, low: int, high: int) -> None:
-    if value is None:
-        return
-    if not hasattr(value, "__index__"):
-        raise ConfigError(f"{option} must be a whole number, got {value!r}")
-    if not low <= value <= high:
+    if value is not None and not low <= value <= high:
         raise ConfigError(f"{option} must be between {low:,} and {high:,}, got {value:,}")

@@ -14,7 +14,7 @@ from abc import ABC
 from dataclasses import dataclass, field, replace
 from operator import index
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, SupportsIndex
+from typing import TYPE_CHECKING, Any, Final
 
 from laminar.batch.request.sizing import Sizing, least_memory_bytes
 from laminar.batch.request.worker_options import ProcessOptions
@@ -350,11 +350,9 @@ class JobSpec:
         self._check_selected(spell("--sort-by"), self.sort_columns)
         self._check_selected(spell("--partition-by"), self.writing.partition_by)
 
-    def _check_seed(self, seed: object) -> None:
+    def _check_seed(self, seed: int) -> None:
         """Refuse the options that would order the rows, or make the shards unequal."""
-        if not isinstance(seed, SupportsIndex) or isinstance(seed, bool):
-            raise ConfigError(f"{spell('--seed')} must be a whole number, got {seed!r}")
-        if not -(1 << 63) <= index(seed) < 1 << 64:
+        if isinstance(seed, bool) or not -(1 << 63) <= index(seed) < 1 << 64:
             raise ConfigError(f"{spell('--seed')} must be a whole number of at most 64 bits")
         object.__setattr__(self, "seed", index(seed))
         contradictions = {

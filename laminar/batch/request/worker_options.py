@@ -171,8 +171,7 @@ class WorkerOptions(HostingOptions, ProcessOptions):
     )
 
     def __post_init__(self) -> None:
-        timeout_s: object = self.capacity_timeout_s
-        if not (isinstance(timeout_s, int | float) and timeout_s > 0):
+        if not (timeout_s := self.capacity_timeout_s) > 0:
             raise ConfigError(
                 f"{spell('--capacity-timeout')} must be more than 0 seconds, got {timeout_s!r}"
             )

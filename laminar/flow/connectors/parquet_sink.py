@@ -97,7 +97,8 @@ class ParquetFolder:
             raise ConfigError(
                 f"compression must be one of {get_args(Codec)}, got {self.compression!r}"
             )
-        if not _is_at_least(self.file_age_s, 0):
+        age_s: object = self.file_age_s  # the check of arguments admits any kind of number
+        if not (isinstance(age_s, int | float) and age_s >= 0):
             raise ConfigError(f"file_age_s must be a number of seconds, got {self.file_age_s!r}")
 
     def planned(self, *, resuming: bool) -> Sink:
@@ -417,10 +418,6 @@ def _recover(store: SegmentStore, segments: Sequence[Segment], epoch: int) -> Se
     return whole._replace(size_bytes=files.size(hidden) or files.size(published_name(whole)) or 0)
 
 
-def _is_at_least(value: object, least: int) -> bool:
-    return isinstance(value, int | float) and value >= least
-
-
 def _columns(schema: pa.Schema) -> str:
     described = []
     for column in schema:
@@ -438,11 +435,9 @@ def file_options(
     partition_by: str | Sequence[str], file_bytes: int | str | None, table: str | None = None
 ) -> OutputOptions:
     """The validated arguments that all file sinks share."""
-    file_bytes = size_bytes(file_bytes, "file_bytes")
-    if file_bytes is not None and not _is_at_least(file_bytes, 1):
-        raise ConfigError(f"file_bytes must be a positive number of bytes, got {file_bytes!r}")
     folders = (partition_by,) if isinstance(partition_by, str) else tuple(partition_by)
-    return OutputOptions(partition_by=folders, file_bytes=file_bytes, table=table)
+    size = size_bytes(file_bytes, "file_bytes")
+    return OutputOptions(partition_by=folders, file_bytes=size, table=table)
 
 
 @checks_arguments()

@@ -32,7 +32,7 @@ from laminar.flow.kafka.clients import (
 )
 from laminar.flow.kafka.commit_log import ensure_commit_topic, topic_config
 from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimits
-from laminar.flow.kafka.formats.interface import Format, check_format
+from laminar.flow.kafka.formats.interface import Format
 from laminar.flow.kafka.pending import PendingMessages, Prepared
 from laminar.flow.kafka.publisher import Publisher
 from laminar.flow.kafka.sink_migration import MigrationPublisher
@@ -232,7 +232,7 @@ class TopicSink:
         return {}
 
 
-@checks_arguments()
+@checks_arguments(format="pass kafka.json(...) or kafka.avro(...)")
 def sink(
     servers: str,
     topic: str,
@@ -259,7 +259,6 @@ def sink(
     ``settings`` are passed to librdkafka.
     """
     check_connection(servers, outage_timeout_s)
-    check_format(format)
     if not topic or topic == commit_topic:
         raise ConfigError(f"topic must be a name other than commit_topic, got {topic!r}")
     settings = dict(settings or {})

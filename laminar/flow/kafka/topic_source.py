@@ -29,7 +29,7 @@ from laminar.flow.kafka.clients import (
     names,
     usable_servers,
 )
-from laminar.flow.kafka.formats.interface import Format, check_format
+from laminar.flow.kafka.formats.interface import Format
 from laminar.flow.kafka.subscription import Start, Subscription
 from laminar.flow.kafka.topic_reader import Position, TopicReader, describe_topic
 from laminar.state.snapshot import Json
@@ -161,7 +161,7 @@ def _checked(partitions: Sequence[Any]) -> Sequence[Any]:
     return partitions
 
 
-@checks_arguments()
+@checks_arguments(format="pass kafka.json(...) or kafka.avro(...)")
 def source(
     servers: str,
     topic: str | Sequence[str],
@@ -199,7 +199,6 @@ def source(
         )
     if on_data_loss not in (None, "fail", "warn"):
         raise ConfigError(f"on_data_loss must be 'fail' or 'warn', got {on_data_loss!r}")
-    check_format(format)
     if dead_letters is not None and (format is None or not isinstance(dead_letters, Sink)):
         raise ConfigError("dead_letters must be a sink, and requires format=")
     resets = settings.get("auto.offset.reset", "error") != "error"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -37,10 +37,8 @@ class ChangeColumns:
             if version is not None or deleted is not None:
                 raise ConfigError("version and deleted apply to the rows of a key: pass key too")
             return None
-        is_one = isinstance(key, str) or not isinstance(key, Sequence)
-        changes = cls(key_names(cast("Sequence[str]", [key] if is_one else key)), version, deleted)
-        names = changes.names
-        if not all(isinstance(name, str) for name in names) or len(set(names)) < len(names):
+        changes = cls(key_names([key] if isinstance(key, str) else key), version, deleted)
+        if len(set(names := changes.names)) < len(names):
             raise ConfigError(f"key, version and deleted must name different columns, got {names}")
         return changes
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from numbers import Real
 from types import MappingProxyType
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from laminar.errors import ConfigError
 from laminar.hosting.cores import Sizer, WorkerSize
@@ -19,15 +18,12 @@ _RAY_OPTIONS: Final = {"CPU": "threads", "memory": "memory_limit_bytes"}
 """The resources that a worker reserves on Ray anyway, and the options that set them."""
 
 
-def checked_resources(resources: object, on: str | None) -> dict[str, float]:
+def checked_resources(resources: Mapping[Any, float], on: str | None) -> dict[str, float]:
     """A copy of the option ``resources``, without amounts of zero. Raises ``ConfigError``."""
     usage = f'resources must map names to amounts, as in {{"GPU": 1}}, got {resources!r}'
-    if not isinstance(resources, Mapping):
-        raise ConfigError(usage)
     amounts = {}
     for name, amount in resources.items():
-        is_amount = isinstance(amount, Real) and 0 <= float(amount) < math.inf
-        if not (name and isinstance(name, str) and is_amount):
+        if not (name and isinstance(name, str) and 0 <= amount < math.inf):
             raise ConfigError(usage)
         if on == "ray" and name in _RAY_OPTIONS:
             raise ConfigError(f"resources cannot set {name!r}: use {_RAY_OPTIONS[name]}")

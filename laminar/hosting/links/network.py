@@ -54,10 +54,8 @@ class NetworkOptions:
                 f"wire_compression must be one of {', '.join(get_args(JobCompression))}, got "
                 f"{self.wire_compression!r}"
             )
-        for name, example in (("ports", "9000-9100"), ("interface", "eth0")):
-            value = getattr(self, name)
-            if value is not None and not (isinstance(value, str) and value):
-                raise ConfigError(f"{name} must be a string like {example!r}, got {value!r}")
+        if self.interface == "":
+            raise ConfigError("interface must be a name like 'eth0', got ''")
         if self.ports is not None:
             parse_ports(self.ports)
         # None or "" must not turn it off.

@@ -36,7 +36,6 @@ def test_defaults():
             "`memory_limit_bytes` must be at least 500MiB",
         ),
         ({"partitions": 100_001}, "`partitions`"),
-        ({"memory_limit_bytes": "1GiB"}, "in bytes, must be a whole number, got '1GiB'"),
         ({"workers": 0}, "`workers`"),
         (
             {"memory_limit_bytes": MEMORY_LIMIT_BYTES_MIN - 1},

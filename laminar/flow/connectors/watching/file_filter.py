@@ -36,15 +36,14 @@ class FileFilter:
     """The folders that only earlier runs wrote to."""
 
     def __post_init__(self) -> None:
-        pattern: object = self.pattern
-        age_s: object = self.min_age_s
-        if pattern is not None and not (isinstance(pattern, str) and pattern):
+        if self.pattern == "":
             raise ConfigError(f"pattern must be a text such as '*.csv', got {self.pattern!r}")
         if "/" in (self.pattern or ""):
             raise ConfigError(
                 f"pattern matches the names of files in all subfolders, so {self.pattern!r} cannot "
                 "contain a slash: pass the folder as the path"
             )
+        age_s: object = self.min_age_s  # the check of arguments admits any kind of number
         if not (isinstance(age_s, int | float) and age_s >= 0):
             raise ConfigError(f"min_age_s must be a number of seconds, got {self.min_age_s!r}")
 

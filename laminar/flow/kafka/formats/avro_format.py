@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import InputError, OutputError
 from laminar.flow.kafka.formats.avro_decoder import RecordDecoder
 from laminar.flow.kafka.formats.avro_encoder import RecordEncoder
@@ -94,6 +95,7 @@ def _schema_id(value: bytes | None) -> int:
     return int(_HEADER.unpack_from(value)[1])
 
 
+@checks_arguments()
 def avro(
     registry: str,
     schema: SchemaLike | None = None,

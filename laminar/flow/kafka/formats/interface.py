@@ -53,9 +53,3 @@ def required(schema: pa.Schema | None) -> pa.Schema:
     if schema is None:
         raise ConfigError("the format of a Kafka source requires a schema")
     return map_fields(schema, lambda _, leaf: widened(leaf))
-
-
-def check_format(given: object) -> None:
-    """Validate a ``format`` argument."""
-    if given is not None and not isinstance(given, Format):
-        raise ConfigError(f"format must be kafka.json(...) or kafka.avro(...), got {given!r}")

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.flow.kafka.formats.interface import (
     Decoder,
     Encoder,
@@ -33,6 +34,7 @@ class JsonFormat:
         return encode
 
 
+@checks_arguments()
 def json(schema: SchemaLike | None = None) -> Format:
     """One JSON object per message, with the columns of ``schema`` as fields.
 

@@ -19,8 +19,6 @@ _USER_INFO: Final = "basic.auth.user.info"
 
 def client_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     """``settings`` with any credentials moved out of ``url``, which the HTTP library logs."""
-    if not isinstance(settings["url"], str):
-        raise ConfigError("the URL of the schema registry must be a string")
     urls, credentials = [], []
     # Up to the last "@", so that a password with an unescaped "/" or "," is removed whole.
     for url in re.split(r",\s*(?=\w+://)", settings["url"].strip()):
