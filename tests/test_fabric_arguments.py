@@ -9,6 +9,8 @@ import re
 from datetime import UTC, datetime
 
 import anyio
+import numpy as np
+import pyarrow as pa
 import pytest
 
 import laminar
@@ -110,11 +112,22 @@ async def test_a_job_takes_a_path_as_its_store(kind, tmp_path):
 
 @pytest.mark.parametrize("kind", SETTINGS, ids=lambda kind: kind.__name__)
 def test_every_size_of_the_settings_may_be_text(kind):
-    for size in (each for each in dataclasses.fields(kind) if "_bytes" in each.name):
+    for size in (each for each in dataclasses.fields(kind) if "bytes" in each.name):
         size_bytes = size.default or 8 << 20
         assert getattr(kind(**{size.name: f"{size_bytes / 1024}KiB"}), size.name) == size_bytes
         with pytest.raises(laminar.ConfigError, match=f"{size.name} is not a size"):
             kind(**{size.name: "large"})
+
+
+async def test_a_number_that_is_whole_may_come_from_numpy_or_be_a_float():
+    async with Node(NodeConfig("a")) as node:
+        for partitions in (np.int64(2), 2.0):
+            rows = pa.table({"k": [1]})
+            assert (
+                await node.write_shuffle("s", rows, by="k", partitions=partitions)
+            ).partitions == 2
+        with pytest.raises(ArgumentError, match="partitions must be a whole number, got float"):
+            await node.write_shuffle("s", rows, by="k", partitions=2.5)
 
 
 def test_a_step_of_the_other_kind_of_stream_is_explained():

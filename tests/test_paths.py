@@ -237,6 +237,17 @@ def test_connectors_stores_and_settings(make, path, home):
     assert described(path) == described(str(home / "place"))
 
 
+def test_a_replica_in_a_folder_named_tilde_does_not_start_empty(home):
+    for folder in (Path(), home):
+        (folder / "~/replica").mkdir(parents=True)
+        (folder / "~/replica/log").touch()
+    with pytest.raises(laminar.ConfigError, match=r"write './~/replica' to continue"):
+        laminar.NodeConfig("a", voters=("a",), replica_folder="~/replica")
+    (home / "node.toml").write_text('node = "a"\nvoters = ["a"]\nreplica_folder = "~/replica"\n')
+    with pytest.raises(laminar.ConfigError, match=f"{home}/~/replica has files"):
+        read_config("~/node.toml")
+
+
 def test_a_path_in_a_settings_file(home):
     (home / "node.toml").write_text('node = "a"\nstate_file = "~/state"\n')
     assert read_config("~/node.toml").state_file == str(home / "state")

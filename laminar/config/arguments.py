@@ -1,8 +1,11 @@
 """Checks the arguments of public functions against their annotations, before the call.
 
 The check concerns only the kind of a value: text, a number, a function, a collection or an
-instance. Ranges and choices are checked where the value is used. Two conversions apply everywhere:
-a size may be text such as ``"2GiB"``, and None stands for a default that is false or empty.
+instance. Ranges and choices are checked where the value is used. These conversions apply everywhere:
+
+- A size may be text such as ``"2GiB"``.
+- None stands for a default that is false or empty.
+- A NumPy scalar becomes Python's own, ``1e5`` a whole number, and a path text, as needed.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin, ge
 
 from laminar.config.sizes import is_size, parse_size
 from laminar.errors import ArgumentError
+from laminar.support.libraries import library_of
 from laminar.support.numpy_scalars import python_value
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -27,6 +31,7 @@ _KIND_NAMES: Final[dict[object, str]] = {
     int: "a whole number",
     float: "a number",
     str: "text",
+    bytes: "bytes",
     os.PathLike: "a path",
     Callable: "a function",
     Mapping: "a mapping",
@@ -98,13 +103,14 @@ def _checked_call(
         default = parameters[name].default
         if value is default or (value is None and not default):
             return default
+        value = python_value(value)
         if isinstance(value, str | float) and is_size(name):
             return parse_size(value, name)
-        if not _fits(value, hint := _hint(function, name)):
-            if not remedy and isinstance(value, str | bytes) and _fits([value], hint):
-                remedy = ": put even a single value in a list or a tuple"
-            raise ArgumentError(f"{name} must be {_describe(hint)}, got {_kind_of(value)}{remedy}")
-        return value
+        if _fits(value, hint := _hint(function, name)) or _fits(value := _plain(value), hint):
+            return value
+        if not remedy and isinstance(value, str | bytes) and _fits([value], hint):
+            remedy = ": put even a single value in a list or a tuple"
+        raise ArgumentError(f"{name} must be {_describe(hint)}, got {_kind_of(value)}{remedy}")
 
     positional = list(args)  # Python itself refuses surplus ones
     for position, parameter in zip(range(len(args)), parameters.values(), strict=False):
@@ -113,6 +119,12 @@ def _checked_call(
         elif parameter.kind is Parameter.VAR_POSITIONAL:
             positional[position:] = (checked(parameter.name, item) for item in args[position:])
     return positional, {name: checked(name, value) for name, value in kwargs.items()}
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    return os.fspath(value) if isinstance(value, os.PathLike) else value
 
 
 @cache
@@ -172,8 +184,6 @@ def _is_of_kind(value: object, kind: Any) -> bool:
         return hasattr(value, "__index__")
     if kind is float:
         return hasattr(value, "__float__") and not isinstance(value, str)  # NumPy's text has it
-    if kind is str:
-        return isinstance(value, str | os.PathLike)
     if kind is Iterable:  # not text, whose items would be its letters
         return isinstance(value, Iterable) and not isinstance(value, str | bytes)
     if getattr(kind, "_is_protocol", False):  # an object may lack the methods that go unused
@@ -189,7 +199,7 @@ def _describe(hint: Any) -> str:
         if kind is not NoneType:
             each = "" if item_hint is object else f" (each {_describe(item_hint)})"
             is_arrow = kind.__name__.startswith(("Arrow", "SupportsArrow"))
-            name = "Arrow data" if is_arrow else _KIND_NAMES.get(kind, f"a {kind.__name__}")
+            name = "Arrow data" if is_arrow else _KIND_NAMES.get(kind, f"a {_name_of(kind)}")
             names.append(name + each)
     return " or ".join(dict.fromkeys(names))
 
@@ -199,7 +209,13 @@ def _kind_of(value: object) -> str:
     if isinstance(value, str):
         return "text"
     items = value.values() if isinstance(value, dict) else value
-    if isinstance(value, dict | list | tuple | set) and value:
+    if type(value) in (dict, list, tuple, set) and value:
         kinds = sorted({type(item).__name__ for item in items})  # type: ignore[attr-defined]
         return f"{type(value).__name__} of {' and '.join(kinds)}"
-    return type(value).__name__
+    return _name_of(type(value))
+
+
+def _name_of(kind: type) -> str:
+    """With its library, because polars and pyarrow both have a ``Schema``."""
+    library = library_of(kind)
+    return kind.__name__ if library in ("builtins", "laminar") else f"{library}.{kind.__name__}"

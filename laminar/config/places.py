@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Final, cast
 
 from laminar.errors import ConfigError
@@ -18,6 +19,17 @@ def writable_place(given: str | os.PathLike[str], argument: str) -> str:
     """Return ``given`` as an absolute path or a URI; see :func:`check_not_collapsed`."""
     check_not_collapsed(os.fspath(given), argument)
     return user_path(given)
+
+
+def check_not_stranded(given: str | os.PathLike[str], argument: str, base: Path = Path()) -> None:
+    """Raise ``ConfigError`` if ``~/x`` would start empty, while ``base/~/x`` has durable state."""
+    name = os.fspath(given)
+    home, stranded = os.path.expanduser(name), base / name
+    if home != name and stranded.is_dir() and any(stranded.iterdir()):
+        raise ConfigError(
+            f"{argument} {name} is in the home folder, but {stranded.absolute()} has files: "
+            f"write './{name}' to continue with them, or move them to {home}"
+        )
 
 
 def check_not_collapsed(name: str, argument: str) -> None:

@@ -15,7 +15,7 @@ _POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 
 def is_size(name: str) -> bool:
     """Whether the argument or setting ``name`` is a number of bytes."""
-    return "_bytes" in name or name == "memory_limit"
+    return "bytes" in name.split("_") or name == "memory_limit"
 
 
 def parse_size(size: float | str, argument: str = "") -> int:

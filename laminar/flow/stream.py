@@ -106,7 +106,7 @@ class Stream:
         """
         return self._timed(steps.EventTime(column, processing=True))
 
-    @checks_arguments()
+    @checks_arguments(columns="pass each column as an argument of its own")
     def key_by(self, *columns: str) -> KeyedStream:
         """Send all rows with equal values in ``columns`` to the same worker."""
         names = key_names(columns)

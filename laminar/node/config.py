@@ -18,6 +18,7 @@ from laminar.config import (
 )
 from laminar.config.arguments import checks_arguments
 from laminar.config.checks import expand_paths
+from laminar.config.places import check_not_stranded
 from laminar.errors import ConfigError
 from laminar.model import node_id
 from laminar.net.address import is_unspecified, listen_addrs, parse_addr
@@ -108,6 +109,7 @@ class NodeConfig:
 
     def __post_init__(self) -> None:
         node_id(self.node)
+        check_not_stranded(self.replica_folder or "", "replica_folder")
         expand_paths(self, "keys_file", "state_file", "replica_folder")
         if not self.dead_kept_s > 0:
             raise ConfigError(f"dead_kept_s must be positive, got {self.dead_kept_s!r}")

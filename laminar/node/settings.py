@@ -30,6 +30,7 @@ from typing import Any, Final, NamedTuple, get_args, get_type_hints
 import msgspec
 
 from laminar.config.arguments import suggestion
+from laminar.config.places import check_not_stranded
 from laminar.config.sizes import is_size, parse_size
 from laminar.errors import ConfigError
 from laminar.node.config import NodeConfig
@@ -106,6 +107,8 @@ def _read_file(path: Path) -> dict[str, Any]:
         for part in name[:-1]:
             section = section.get(part) if isinstance(section, dict) else None
         if isinstance(section, dict) and isinstance(section.get(name[-1]), str):
+            if name == ("replica_folder",):
+                check_not_stranded(section[name[-1]], name[-1], path.parent)
             section[name[-1]] = str(path.parent / os.path.expanduser(section[name[-1]]))
     return table
 

@@ -6,8 +6,7 @@ import os
 from pathlib import Path
 
 from laminar.config.arguments import checks_arguments
-from laminar.config.places import writable_place
-from laminar.errors import ConfigError
+from laminar.config.places import check_not_stranded, writable_place
 from laminar.storage.cloud.object_store import ObjectStore
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
@@ -23,11 +22,6 @@ def open_store(where: str | Path | Store) -> Store:
     """
     if not isinstance(where, str | os.PathLike):
         return where
-    name = os.fspath(where)
-    if os.path.expanduser(name) != name and os.path.isdir(name) and os.listdir(name):
-        raise ConfigError(  # or its job would start over, and repeat its rows
-            f"{name} means the home folder, but the working directory has a store of that name: "
-            f"write './{name}' to continue it, or move it to {os.path.expanduser(name)}"
-        )
-    place = writable_place(name, "the store")
+    check_not_stranded(where, "the store")
+    place = writable_place(where, "the store")
     return ObjectStore(place) if is_uri(place) else FolderStore(place)

@@ -121,10 +121,18 @@ def test_the_placeholders_of_a_flat_account_are_not_files(azure):
     assert has_prefix(azure.uri("t/hadoop"))
 
 
-def test_a_key_that_obstore_refuses_is_listed(azure):
-    for key in ("t/a\tb", "t/c"):
+@pytest.mark.parametrize("odd_key", ["t/a\tb", "t/a//b"])
+def test_a_key_that_obstore_refuses_is_named(azure, odd_key):
+    for key in (odd_key, "t/c"):
         azure.put(key, b"rows")
-    assert objects_below(azure.uri("t")).keys() == {"a\tb", "c"}
+    with pytest.raises(InputError, match=r't/a.+b" has `//` or a control character: rename it'):
+        objects_below(azure.uri("t"))
+
+
+def test_the_placeholder_of_an_empty_folder_is_no_file_whatever_its_name(azure):
+    for key, content in {"t/old.parquet/": b"", "t/v1.0/": b"", "t/empty.csv": b""}.items():
+        azure.put(key, content)
+    assert objects_below(azure.uri("t")).keys() == {"empty.csv"}
 
 
 @pytest.mark.parametrize("response", [RESET, ("403 Forbidden", b""), ("302 Found", b"")])

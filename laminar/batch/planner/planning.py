@@ -25,7 +25,6 @@ from laminar.batch.planner.input_schema import (
     ExistingOutput,
     ResolvedInput,
     columns_read,
-    named_columns,
     resolve_schema,
 )
 from laminar.batch.planner.output.appending import check_appendable, existing_schema
@@ -94,28 +93,23 @@ def make_plan(
     request = resumed or PlanRequest(spec, whole_csv)
     try:
         return _plan_shuffle(request, dry_run)
-    except (OutputError, InputError) as error:
-        reason = _reason_for_earlier_rules(spec, error)
-        if resumed or reason is None:
+    except OutputError:
+        is_new_append = spec.writing.append and not resumed
+        if not (is_new_append and (plan := _plan_for_earlier_output(request, dry_run))):
             raise
-        for release, rules in _EARLIER_RULES.items():
-            with suppress(LaminarError):  # the first error is the one to report
-                plan = _plan_shuffle(replace(request, rules=rules), dry_run)
-                note = (
-                    f"column names and types are inferred as in Laminar {release}, "
-                    f"to match {reason}"
-                )
-                return replace(plan, notes=(*plan.notes, note))
-        raise
+        return plan
 
 
-def _reason_for_earlier_rules(spec: JobSpec, error: LaminarError) -> str | None:
-    """What an earlier release's rules might match, after ``error``; None if they cannot help."""
-    has_padded_name = any(name != name.strip(" ") for name in named_columns(spec))
-    if spec.writing.append and isinstance(error, OutputError):
-        return "the existing output"  # earlier releases inferred other types
-    if has_padded_name:
-        return "column names with spaces"  # 0.1 did not trim the names of CSV columns
+def _plan_for_earlier_output(request: PlanRequest, dry_run: bool) -> Plan | None:
+    """Plan an append to the stored output of a release that inferred other types, if any fits."""
+    for release, rules in _EARLIER_RULES.items():
+        with suppress(LaminarError):  # the caller has the error to report
+            plan = _plan_shuffle(replace(request, rules=rules), dry_run)
+            note = (
+                f"column names and types are inferred as in Laminar {release}, "
+                "to match the existing output"
+            )
+            return replace(plan, notes=(*plan.notes, note))
     return None
 
 

@@ -6,17 +6,21 @@ forever for a module that another thread was importing.
 
 from __future__ import annotations
 
+import os
 import re
 import resource
 import sys
+from functools import cache
 from pathlib import Path
 
 import psutil
 
+_process = cache(psutil.Process)
+
 
 def rss_bytes() -> int:
     """The current resident set size of this process."""
-    return psutil.Process().memory_info().rss
+    return _process(os.getpid()).memory_info().rss
 
 
 def peak_rss_bytes() -> int:

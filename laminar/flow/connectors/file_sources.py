@@ -80,7 +80,7 @@ class Files(FixedSource):
                 yield lane, [number, done], batch
 
 
-@checks_arguments(inputs="to stream a frame, write it to a file, or yield it to flow.batches")
+@checks_arguments(inputs="pass each path as an argument; yield a frame to flow.batches")
 def files(
     *inputs: str | os.PathLike[str],
     columns: Sequence[str] | None = None,
@@ -150,8 +150,6 @@ def _options(
     bad_rows: str | os.PathLike[str] | None,
 ) -> InputOptions:
     names = tuple(dict.fromkeys(_names(columns) or ()))
-    if csv.trim is None and any(name != name.strip(" ") for name in names):
-        csv = replace(csv, trim=False)
     return InputOptions(
         select=names if names and all(names) else None,
         format=input_format,

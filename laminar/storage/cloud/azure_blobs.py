@@ -24,15 +24,12 @@ UPLOAD_TIMEOUT_S: Final = 300
 
 _STATUS: Final = re.compile(r"status code: (\d{3}[\w ]*)|\(code: (\d{3})\)")
 _CODE: Final = re.compile(r"<Code>(\w+)</Code>")
+_REFUSED_KEY: Final = re.compile(r'Path (".*?")')
 _QUERY: Final = re.compile(r"\?\S+")
 
 
 class ConflictError(OSError):
     """The request does not fit what is at its key."""
-
-
-class OddKeyError(OSError):
-    """``obstore`` refuses a key, such as one with a control character, also in a listing."""
 
 
 _ERRORS: Final = {"404": FileNotFoundError, "400": ConflictError, "409": ConflictError}
@@ -120,7 +117,7 @@ class Container:
 
         def is_placeholder(key: str) -> bool:
             name = key.rpartition("/")[2]
-            if key in folders or "." in name or name.startswith("_"):  # these need no request
+            if key in folders or name.startswith(("_", ".")):  # hidden names need no request
                 return key in folders
             with suppress(FileNotFoundError):  # its real key ends in a slash
                 return self._head(key).size is None
@@ -139,8 +136,9 @@ def attempt(method: Callable[..., T], *arguments: object) -> T:
 
     try:
         return method(*arguments)
-    except (InvalidPathError, ValueError) as error:
-        raise OddKeyError(str(error)) from None
+    except (InvalidPathError, ValueError) as error:  # also for one key of a listing
+        key = found[1] if (found := _REFUSED_KEY.search(str(error))) else "a blob"
+        raise OSError(f"the name of {key} has `//` or a control character: rename it") from None
     except (BaseError, FileNotFoundError) as error:
         raise _translated(str(error)) from None
 

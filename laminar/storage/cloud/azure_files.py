@@ -21,7 +21,7 @@ from typing import IO, Any, Final, TypeVar
 from pyarrow.fs import AzureFileSystem, FileInfo, FileSelector, FileType
 
 from laminar.storage.cloud.azure_account import AzurePlace, arrow_options
-from laminar.storage.cloud.azure_blobs import ConflictError, Container, Entry, OddKeyError, attempt
+from laminar.storage.cloud.azure_blobs import ConflictError, Container, Entry, attempt
 from laminar.storage.cloud.obstore_clients import azure_config, claim_obstore, noting_certificate
 
 T = TypeVar("T")
@@ -47,12 +47,9 @@ class AzureFiles(AzureFileSystem):
 
     def get_file_info(self, paths_or_selector: Any) -> Any:
         """What is at one path, or the entries of a selector; if it is recursive, all blobs."""
-        try:
-            if isinstance(paths_or_selector, FileSelector):
-                return self._select(paths_or_selector)
-            return self._info(paths_or_selector.rstrip("/"))
-        except OddKeyError:  # a hierarchical account has no such keys
-            return super().get_file_info(paths_or_selector)
+        if isinstance(paths_or_selector, FileSelector):
+            return self._select(paths_or_selector)
+        return self._info(paths_or_selector.rstrip("/"))
 
     def open_output_stream(self, path: str, *_: object, **__: object) -> Any:
         """A context manager to write to. The blob appears at its end, unless that is an error."""

@@ -83,8 +83,9 @@ class RowFilter:
         except SqlError as error:
             if not (allow_polars and polars_supports(where, self._schema)):
                 raise self._refusal(error) from error
+            option = spell("--where")
             self.notes = (
-                f"--where is evaluated by polars, without skipping files or row groups: {error}",
+                f"{option} is evaluated by polars, without skipping files or row groups: {error}",
             )
         self._legacy = legacy and polars_supports(where, self._schema)
 

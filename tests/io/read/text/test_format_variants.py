@@ -120,10 +120,6 @@ def test_date_order_is_inferred_from_all_files(tmp_path):
     assert read(tmp_path)[0]["id"][0].as_py() == "04/09/2031"
 
 
-def test_column_named_with_its_spaces_keeps_them(load):
-    assert load("csv", "id, x\n1, a\n", by=" x")[0].to_pylist() == [{"id": 1, " x": " a"}]
-
-
 def test_escape_and_quote_options_apply(load):
     assert load("csv", 'id\n"a\\"b\\\\"\n', **csv(escape="\\"))[0]["id"][0].as_py() == 'a"b\\'
     assert load("csv", 'id\n"a\nb\n', **csv(quote=""))[0]["id"].to_pylist() == ['"a', "b"]
