@@ -1,7 +1,7 @@
 """Checks the arguments of public functions against their annotations, before the call.
 
 The check concerns only the kind of a value: text, a number, a function, a collection or an
-instance. Ranges and choices are checked where the value is used. These conversions apply everywhere:
+instance. Ranges and choices are checked where the value is used. A few values are converted:
 
 - A size may be text such as ``"2GiB"``.
 - None stands for a default that is false or empty.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, wraps
 from inspect import Parameter
@@ -158,7 +159,7 @@ def _alternatives(hint: Any) -> list[tuple[Any, Any]]:
         return [(os.PathLike, object)]
     if origin is Mapping:
         return [(Mapping, arguments[1])]
-    if arguments and issubclass(origin, Iterable):
+    if arguments and issubclass(origin, Iterable) and library_of(origin) != "numpy":
         return [(Iterable, arguments[0])]
     return [(origin, object)]
 
@@ -189,7 +190,8 @@ def _is_of_kind(value: object, kind: Any) -> bool:
     if getattr(kind, "_is_protocol", False):  # an object may lack the methods that go unused
         members = [name for name in vars(kind) if name[0] != "_" or name.startswith("__arrow")]
         is_builtin = type(value).__module__ == "builtins"  # such as text, which has `split`
-        return not is_builtin and any(hasattr(value, name) for name in members)
+        owners = type(value), value  # the class first, because a property of the value may raise
+        return not is_builtin and any(hasattr(owner, name) for owner in owners for name in members)
     return isinstance(value, kind)
 
 
@@ -218,4 +220,5 @@ def _kind_of(value: object) -> str:
 def _name_of(kind: type) -> str:
     """With its library, because polars and pyarrow both have a ``Schema``."""
     library = library_of(kind)
-    return kind.__name__ if library in ("builtins", "laminar") else f"{library}.{kind.__name__}"
+    is_plain = library == "laminar" or library in sys.stdlib_module_names
+    return kind.__name__ if is_plain else f"{library}.{kind.__name__}"

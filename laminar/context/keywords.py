@@ -17,7 +17,7 @@ from laminar.batch.request.keywords import (
     TargetKeywords,
     WriteKeywords,
 )
-from laminar.batch.request.options import Columns, Parameters
+from laminar.batch.request.options import Columns, Parameters, Resume
 from laminar.batch.request.worker_options import WorkerKeywords
 
 SHARED_GROUPS: Final = (
@@ -72,7 +72,7 @@ class FunctionKeywords(CommonKeywords, total=False):
     """
 
     broadcast: Columns | Mapping[str, Data]
-    resume: bool | str
+    resume: Resume
     partitions: int | None
 
 
@@ -88,7 +88,7 @@ class BatchKeywords(InputKeywords, WriteKeywords, CallKeywords, ReportKeywords, 
     """
 
     batch_rows: int | None
-    resume: bool | str
+    resume: Resume
     partitions: int | None
 
 

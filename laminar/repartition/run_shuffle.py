@@ -33,11 +33,12 @@ from laminar.batch.request.options import (
     Name,
     ReadOptions,
     ReportOptions,
+    Resume,
     WriteOptions,
     column_names,
     option_group,
 )
-from laminar.batch.request.spec import JobSpec, NamedInput
+from laminar.batch.request.spec import JobSpec, NamedInput, normalized_resume
 from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
 from laminar.batch.summary import Summary, log_notes
 from laminar.errors import ConfigError
@@ -72,7 +73,7 @@ class ShuffleKeywords(
     partitions: int
     hash: HashName
     split_hot_keys: bool
-    resume: bool | str
+    resume: Resume
     save_every_s: float
 
 
@@ -100,7 +101,7 @@ def run_shuffle(
     partitions: int = 16,
     hash: HashName = "laminar",  # noqa: A002 - named after --hash
     split_hot_keys: bool = False,
-    resume: bool | str = False,
+    resume: Resume = False,
     save_every_s: float = 120.0,
     dry_run: bool = False,
     **options: Any,
@@ -138,7 +139,9 @@ def run_shuffle(
         serve_if_agent(placing)
     with monitor, ExitStack() as stack:
         source = with_own_options(NamedInput("", input_names(data), (), InputOptions()), reading)
-        out = out_or_default(out, writing.output_options(), [source], resume=resume)
+        out = out_or_default(
+            out, writing.output_options(), [source], resume=normalized_resume(resume)
+        )
         sources = source.sources
         if engine_of(data):
             if resume:
@@ -164,7 +167,7 @@ def run_shuffle(
             hash=hash,
             sizing=sizing,
             **(host.size if host else sizing.on_this_machine())._asdict(),
-            resume=resume,
+            resume=normalized_resume(resume),
             save_every_s=python_value(save_every_s),
             process=placing.process,
         )

@@ -61,7 +61,7 @@ def test_a_removed_node_gives_up_its_state(steps, every_s):
                 await anyio.sleep(2)
                 assert works["a"].keys
                 for job in cluster.jobs.values():
-                    job.set_nodes(nodes)
+                    job.set_nodes(list(nodes))
         check(cluster, works, steps[-1])
 
     scenario(run)()
@@ -110,7 +110,7 @@ def test_a_stall_is_logged_once(nodes, work, logged, caplog):
     async def run(cluster):
         async with anyio.create_task_group() as tasks:
             for name in "ab":
-                tasks.start_soon(partial(cluster.run, name, work, nodes=nodes))
+                tasks.start_soon(partial(cluster.run, name, work, nodes=list(nodes)))
             await anyio.sleep(29)
             assert "has waited" not in caplog.text
             await anyio.sleep(8)

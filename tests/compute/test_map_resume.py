@@ -167,10 +167,10 @@ def test_a_partition_whose_file_is_gone_is_computed_again(job, service):
 
 
 CHANGES = {
-    "--by of input 't' was id": lambda job: {"by": ["id", "odd"]},
-    "--partitions was 8": lambda job: {"partitions": 4},
-    "--where of input 't' was not": lambda job: {"where": "id >= 0"},
-    "--compression was snappy": lambda job: {"compression": "zstd"},
+    "`by` of input 't' was id": lambda job: {"by": ["id", "odd"]},
+    "`partitions` was 8": lambda job: {"partitions": 4},
+    "`where` of input 't' was not": lambda job: {"where": "id >= 0"},
+    "`compression` was snappy": lambda job: {"compression": "zstd"},
     "a.parquet has changed": lambda job: job.write("a", IDS[::-1]),
     "is damaged": lambda job: os.truncate(job.manifest, 100),
     "and is tue": lambda job: {"resume": "tue"},

@@ -184,7 +184,7 @@ def test_a_column_of_all_selected_files_can_be_named(tmp_path, kind, seed):
     assert [row["fee"] for row in rows] == [first, first + 1]
     found = query(f"select sum(fee) from t where {where}", tmp_path)
     assert found[0].to_pylist() == [2 * first + 1]
-    with pytest.raises(InputError, match="union-by-name"):
+    with pytest.raises(InputError, match="union_by_name"):
         query("select sum(fee) from t where month > 0", tmp_path)
 
 
@@ -202,7 +202,7 @@ def test_a_note_says_when_skipped_files_are_only_sampled(sales, monkeypatch):
     assert schema.field("amount").type == pa.float64()
     assert "skipped" not in str(notes)
     monkeypatch.setattr(selection, "SCANNED_BYTES_MAX", 0)
-    assert "--csv-types declares them" in str(read_as_job(sales, where="month = 2")[2])
+    assert "`CsvOptions.types` declares them" in str(read_as_job(sales, where="month = 2")[2])
     declared = CsvOptions(types={"id": "int64", "amount": "double"})
     assert "skipped" not in str(read_as_job(sales, where="month = 2", csv=declared)[2])
 

@@ -130,7 +130,7 @@ def test_invalid_options_are_refused_on_construction():
         with pytest.raises(ConfigError, match=r"`select` leaves out 'ts', which `\w+_by` needs"):
             JobSpec(**given, reading=InputOptions(select=("id",)), writing=writing)
     for options, message in [
-        ({"select": ()}, "`select` must name one or more"),
+        ({"select": ()}, "`select` .* must name one or more"),
         ({"select": ("a", "a")}, "'a' twice"),
         ({"where": " "}, "must not be empty"),
     ]:

@@ -209,7 +209,7 @@ def test_invalid_key_columns_are_named_in_the_error(columns, message, rows):
 @pytest.mark.parametrize(
     ("arguments", "more", "message"),
     [
-        (("key", ["a"]), {}, r"write \['key'\]"),
+        (("key", ["a"]), {}, "columns must be a list"),
         (([], ["a"]), {}, "at least one key column"),
         ((["k", "k"], ["a"]), {}, "columns must be distinct"),
         ((["k"], []), {}, "number of nodes"),
@@ -217,7 +217,7 @@ def test_invalid_key_columns_are_named_in_the_error(columns, message, rows):
         ((["k"], ["a"], 0), {}, "vnodes must be"),
         ((["k"], ["a"], VNODES_MAX + 1), {}, "vnodes must be"),
         ((["k"], ["a"], 2), {"placement": [0]}, "2 integers"),
-        ((["k"], ["a"], 2), {"placement": [0.0, 0.0]}, "2 integers"),
+        ((["k"], ["a"], 2), {"placement": [0.0, 0.0]}, "each a whole number"),
         ((["k"], ["a"], 2), {"placement": [0, 1]}, "indices 0 to 0, got 0 to 1"),
         ((["k"], ["a"], 2), {"placement": [-1, 0]}, "indices 0 to 0, got -1 to 0"),
     ],

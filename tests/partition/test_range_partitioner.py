@@ -175,7 +175,7 @@ def test_no_rows_give_no_parts():
 @pytest.mark.parametrize(
     ("by", "nodes", "bounds", "more", "message"),
     [
-        ("x", "ab", {"x": [1]}, {}, r"write \['x'\]"),
+        ("x", "ab", {"x": [1]}, {}, "by must be a list"),
         ([], "ab", {"x": [1]}, {}, "at least one key column"),
         (["x", "x"], "ab", {"x": [1]}, {}, "columns must be distinct"),
         ({"x": "up"}, "ab", {"x": [1]}, {}, "'ascending' or 'descending'"),
@@ -192,7 +192,9 @@ def test_arguments_are_checked(by, nodes, bounds, more, message):
 
 def test_a_sample_needs_rows():
     with pytest.raises(ConfigError, match="without rows"):
-        RangePartitioner.from_sample([pa.record_batch({"x": pa.array([], pa.int8())})], ["x"], "ab")
+        RangePartitioner.from_sample(
+            [pa.record_batch({"x": pa.array([], pa.int8())})], ["x"], ["a", "b"]
+        )
 
 
 @pytest.mark.parametrize(

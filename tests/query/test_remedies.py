@@ -341,7 +341,7 @@ select n::hugeint * 9223372036854775807 from t
 """
 CASES = [paragraph.splitlines() for paragraph in CONSTRUCTS.strip().split("\n\n")]
 
-NAMING_NO_QUERY = re.compile(r"\b(out|inputs|udfs|CREATE TABLE name|its result)\b")
+NAMING_NO_QUERY = re.compile(r"\b(out|inputs?|udfs|CREATE TABLE name|its result)\b")
 """Matches the remedies that are an option or a statement, which have tests of their own."""
 UNPARSED = ("exclude", "json_path", "value_table_mode")
 """The fields that the parser fills only for other dialects."""

@@ -84,7 +84,7 @@ async def test_a_hot_key_is_reported_and_split_across_workers_on_request(tmp_pat
         assert len(sizes[hot]) == (2 if split else 1)
         notes = "; ".join(summary.notes)
         assert re.search("about (49|5.)% of all rows have id = 7", notes)
-        assert ("--split-hot-keys spreads them over all" in notes) != split
+        assert ("`split_hot_keys` spreads them over all" in notes) != split
         assert (f"partition {hot} has about 6" in notes) == split
     assert max(sizes[hot]) < 1.3 * min(sizes[hot])
 
@@ -128,13 +128,13 @@ def earlier(orders, tmp_path_factory):
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"by": ("note",)}, "was written with a different --by or --partitions"),
-        ({"partitions": 3}, "written with --partitions 4"),
-        ({"partitions": 5}, "written with --partitions 4"),
-        ({"output_format": "arrow"}, "has a different --format"),
+        ({"by": ("note",)}, "was written with a different `by` or `partitions`"),
+        ({"partitions": 3}, "written with `partitions` 4"),
+        ({"partitions": 5}, "written with `partitions` 4"),
+        ({"output_format": "arrow"}, "has a different `output_format`"),
         (
             {"writing": OutputOptions(append=True, partition_by=("status",))},
-            "does not match the --partition-by layout",
+            "does not match the `partition_by` layout",
         ),
         ({"source": "other.parquet"}, "has different columns"),
         (

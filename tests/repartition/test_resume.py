@@ -102,8 +102,8 @@ async def test_a_run_without_resume_starts_over(stopped, rows, multiset, caplog)
 
 
 CHANGES = {
-    "--partitions was 5 and is 4": lambda folder: {"partitions": 4},
-    "--resume-name was not given and is tue": lambda folder: {"resume": "tue"},
+    "`partitions` was 5 and is 4": lambda folder: {"partitions": 4},
+    "`resume` was not given and is tue": lambda folder: {"resume": "tue"},
     "b.parquet has changed": lambda folder: os.utime(folder / "in" / "b.parquet"),
     "is missing or was modified": lambda folder: os.truncate(checkpointed_file(folder), 1_000),
 }

@@ -38,6 +38,9 @@ IDEMPOTENT_RETRIES: Final = 3
 
 _LOCAL_HTML_PATH: Final = r"(?i)(?!\w+:/)[^\0]+\.html?"
 
+Resume: TypeAlias = bool | str | int | date
+"""A flag, or the name of a run."""
+
 PARTITION_USAGE: Final = 'pass True, or one value per column, as in {"day": "2026-03-01"}'
 
 

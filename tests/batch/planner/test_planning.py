@@ -129,7 +129,9 @@ def test_a_page_or_batch_above_the_memory_limit_is_refused_before_the_run(tmp_pa
         ("a.arrow", "a compressed record batch takes 92 MiB", 92),
     ):
         small = spec(str(tmp_path / name), out=out, memory_limit_bytes=(least - 1) * MIB)
-        with pytest.raises(InputError, match=f"{name}: {unit}.*--memory-limit {least}MiB or more"):
+        with pytest.raises(
+            InputError, match=f"{name}: {unit}.*`memory_limit_bytes` {least}MiB or more"
+        ):
             make_plan(small)
         make_plan(dataclasses.replace(small, memory_limit_bytes=least * MIB))
 

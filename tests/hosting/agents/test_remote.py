@@ -310,7 +310,7 @@ async def test_agents_with_other_encryption_settings_are_refused(encryption):
     reason = await _failure_of(
         ProcessCluster(1, program), options=NetworkOptions(encryption=encryption)
     )
-    assert reason.endswith("pass --no-encryption to all of the job's processes or to none")
+    assert reason.endswith("turn encryption off for all of the job's processes or for none")
 
 
 @limited

@@ -125,7 +125,7 @@ async def test_only_crashes_count_against_a_shuffle_while_it_plans(job, number, 
 async def test_a_shuffle_whose_machines_never_come_ends_at_the_deadline(job):
     cluster, shown = ProcessCluster(2), []
     cluster.launch, cluster.review = id, lambda _: Review("no room")
-    with pytest.raises(WorkerError, match=r"^no room \(waited 0.7 s: see --capacity-timeout"):
+    with pytest.raises(WorkerError, match=r"^no room \(waited 0.7 s: see `capacity_timeout_s`"):
         await run_job(job, shown.append, RemoteHost(cluster, patience=Patience(0.7)))
     assert shown[-1].losses == ("waiting: no room",)
     assert [path.name for path in job.out.parent.iterdir()] == ["in.parquet"]

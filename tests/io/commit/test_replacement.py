@@ -98,8 +98,8 @@ def test_replace_rows_reports_the_removed_rows(lake):
     summary = laminar.run_shuffle(lake / "day=1", out=lake / "new", **OPTIONS, **options)
     assert summary.notes[-2:] == (
         (
-            f"warning: the input is only a part of delta:{lake}, and --replace-rows also removes "
-            "1 row that the run does not read: --replace-partitions keeps the partitions that the "
+            f"warning: the input is only a part of delta:{lake}, and `replace_rows` also removes "
+            "1 row that the run does not read: `replace_partitions` keeps the partitions that the "
             "run does not write"
         ),
         f"removed 3 rows from delta:{lake} and added 2; to undo this, restore version 0",

@@ -199,7 +199,7 @@ async def test_workers_are_killed_while_they_count_read_and_write(spec):
     ("changes", "note"),
     [
         ({"workers": 3, "threads": 2, "memory_limit_bytes": 64 * MIB}, "resumed: 833 rows"),
-        ({"seed": 8}, "starting over instead of resuming: --seed was 7 and is 8"),
+        ({"seed": 8}, "starting over instead of resuming: `seed` was 7 and is 8"),
     ],
 )
 async def test_a_resumed_run_keeps_the_finished_shards_of_its_seed(spec, changes, note):

@@ -199,7 +199,7 @@ def _check_file_name(spec: JobSpec, name: str) -> None:
         raise _mismatch_error(spec, name, f"has a different {spell('--format')}")
     if hash_of(name) != spec.hash:
         raise _mismatch_error(
-            spec, name, f"was written with {spell('--hash')} {hash_of(name)}, not {spec.hash}"
+            spec, name, f"was written with {spell('--hash', hash_of(name))}, not {spec.hash}"
         )
     folder_columns = tuple(key for key, _ in keys_of(name))
     if folder_columns != spec.writing.partition_by:

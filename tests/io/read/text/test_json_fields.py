@@ -49,7 +49,7 @@ POOLS = []
 def test_keys_that_are_data_are_refused(tmp_path, pool, shape):
     write(tmp_path / "x.jsonl", SHAPES[shape](range(40_000)))
     where = "at the top level" if shape == "top level" else "in column 'likes'"
-    with pytest.raises(InputError, match=rf"x\.jsonl: up to line .* most {where}.*--select"):
+    with pytest.raises(InputError, match=rf"x\.jsonl: up to line .* most {where}.*`select`"):
         read(tmp_path)
     assert pool.max_memory() < 64 << 20
 
@@ -79,7 +79,7 @@ def test_the_memory_limit_that_the_error_names_is_the_least_that_is_accepted(tmp
     with pytest.raises(InputError, match="most in column 'likes'") as caught:
         plan(tmp_path, 64)
     assert ("and the files before it" in str(caught.value)) == (files > 1)
-    needed = int(re.search(r"--memory-limit (\d+)MiB", str(caught.value))[1])
+    needed = int(re.search(r"`memory_limit_bytes` (\d+)MiB", str(caught.value))[1])
     assert plan(tmp_path, needed).notes.count(SPARSE_NOTE) == 1
     with pytest.raises(InputError, match="distinct fields"):
         plan(tmp_path, needed - 1)

@@ -191,7 +191,7 @@ def test_partition_values_are_used_for_pruning(table):
 def test_an_invalid_condition_gives_a_one_line_error(table, where, message):
     with pytest.raises(ConfigError) as refused:
         RowFilter(where, table.schema, "x")
-    assert f"--where {where}" in str(refused.value)
+    assert f"`where` {where}" in str(refused.value)
     assert message in str(refused.value)
     assert "\n" not in str(refused.value)
 
@@ -348,7 +348,7 @@ def test_long_conditions_work_and_deep_ones_are_refused():
 def test_conditions_of_the_polars_dialect_work_only_for_a_resumed_job(where):
     rows = pa.record_batch({"s": ["abc"], "S": ["x"], "q": pa.array([50_000], pa.int32())})
     assert RowFilter(where, rows.schema, "x", allow_polars=True)(rows) == rows
-    with pytest.raises(ConfigError, match="--where"):
+    with pytest.raises(ConfigError, match="`where`"):
         RowFilter(where, rows.schema, "x")
 
 
