@@ -5,7 +5,8 @@ instance. Ranges and choices are checked where the value is used. A few values a
 
 - A size may be text such as ``"2GiB"``.
 - None stands for a default that is false or empty.
-- A NumPy scalar becomes Python's own, ``1e5`` a whole number, and a path text, as needed.
+- A NumPy scalar becomes Python's own, and as needed 1 becomes True, ``1e5`` a whole number, and
+  a path text.
 """
 
 from __future__ import annotations
@@ -107,8 +108,10 @@ def _checked_call(
         value = python_value(value)
         if isinstance(value, str | float) and is_size(name):
             return parse_size(value, name)
-        if _fits(value, hint := _hint(function, name)) or _fits(value := _plain(value), hint):
+        if _fits(value, hint := _hint(function, name)):
             return value
+        if _fits(converted := _converted(value), hint):
+            return converted
         if not remedy and isinstance(value, str | bytes) and _fits([value], hint):
             remedy = ": put even a single value in a list or a tuple"
         raise ArgumentError(f"{name} must be {_describe(hint)}, got {_kind_of(value)}{remedy}")
@@ -122,7 +125,9 @@ def _checked_call(
     return positional, {name: checked(name, value) for name, value in kwargs.items()}
 
 
-def _plain(value: object) -> object:
+def _converted(value: object) -> object:
+    if isinstance(value, int) and value in (0, 1):
+        return bool(value)
     if isinstance(value, float) and value.is_integer():
         return int(value)
     return os.fspath(value) if isinstance(value, os.PathLike) else value
@@ -180,7 +185,7 @@ def _fits(value: Any, hint: Any) -> bool:
 
 def _is_of_kind(value: object, kind: Any) -> bool:
     if kind is bool:  # not text, because "false" is true
-        return isinstance(flag := python_value(value), int) and flag in (0, 1)
+        return isinstance(python_value(value), bool)
     if kind is int:
         return hasattr(value, "__index__")
     if kind is float:
