@@ -201,7 +201,7 @@ class WorkerKeywords(TypedDict, total=False):
     workers: int | None
     threads: int | None
     memory_limit_bytes: int | str | None
-    spill_dir: str | os.PathLike[str] | Folders | None
+    spill_dir: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None
     shuffle_store: StorePath | None
     on: str | None
     scheduler: str | None
