@@ -123,6 +123,7 @@ def test_a_query_retries_the_errors_of_its_functions_and_no_others(context, call
     assert not caplog.text
 
 
+@pytest.mark.slow
 def test_an_aggregate_function_is_retried(context, marks):
     class Count(datafusion.Accumulator):
         rows = 0

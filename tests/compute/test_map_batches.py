@@ -79,6 +79,7 @@ class Model:
         *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(20, 200)),
     ],
 )
+@pytest.mark.slow
 def test_generated_jobs_keep_the_order(seed, on_threads, tmp_path):
     rng = random.Random(seed)
     rows, batch_rows = rng.choice([2, 40, 700]), rng.choice([None, 1, 7, 256])

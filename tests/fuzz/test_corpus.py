@@ -233,6 +233,7 @@ class TestMinimise:
         if b"x" in data and b"y" in data:
             raise ProtocolError("test", "found")
 
+    @pytest.mark.slow
     def test_keeps_only_the_failing_bytes(self):
         assert minimise(self.fails_on_xy, b"abcxdefghyij", seconds_max=20) == b"xy"
 

@@ -60,6 +60,7 @@ def test_each_line_is_shown_in_order_or_counted(seed):
     assert len(shown) <= (now // WINDOW_S + 1) * (WINDOW_LINES_MAX + LAST_LINES_KEPT + 1)
 
 
+@pytest.mark.slow
 def test_a_batch_job_shows_output_and_logs(rows, noisy_function, capsys):
     map_partitions(noisy_function, {"rows": rows}, by="k", workers=1).read_all()
     assert capsys.readouterr() == ("", "".join(f"[worker 0] {line}\n" for line in LINES))

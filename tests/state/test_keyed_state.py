@@ -255,6 +255,7 @@ def unmixed(values):
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("dtype", [np.int64, np.float64, "datetime64[us]"])
+@pytest.mark.slow
 def test_a_caller_may_change_its_arrays_in_place_between_calls(dtype, seed):
     rng, state, model = Random(seed), KeyedState(["key"]), {}
     keys, values = np.zeros(3, dtype), np.zeros(3, np.int64)

@@ -195,6 +195,7 @@ def test_the_dashboard_of_a_context_shows_each_job_as_its_report_does(context, r
         assert all(live[key] == saved[key] for key in ("graph", "tasks", "limit"))
 
 
+@pytest.mark.slow
 def test_the_dashboard_of_a_call_ends_with_it(numbers, capsys):
     def look(_):
         urls.extend(re.findall(r"dashboard: (\S+)", capsys.readouterr().err))

@@ -36,7 +36,8 @@ OPTIONS = WorkerOptions(
 
 def test_the_keywords_have_the_names_and_types_of_the_fields():
     types = {name: hint.__forward_arg__ for name, hint in WorkerKeywords.__annotations__.items()}
-    types["spill_dir"] = types["spill_dir"].removeprefix("str | os.PathLike[str] | ")
+    paths = "str | os.PathLike[str] | Sequence[str | os.PathLike[str]]"
+    types["spill_dir"] = types["spill_dir"].replace(paths, "Folders")
     assert types == {option.name: option.type for option in dataclasses.fields(WorkerOptions)}
 
 

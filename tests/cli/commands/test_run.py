@@ -34,6 +34,7 @@ def test_a_file_without_a_job_is_refused(tmp_path):
         load(tmp_path / "job.py")
 
 
+@pytest.mark.slow
 def test_a_non_empty_output_is_refused_without_a_checkpoint(tmp_path, capsys):
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "precious").touch()

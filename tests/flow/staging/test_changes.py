@@ -74,6 +74,7 @@ KEYS = ASCENDING | {
 
 @on_all
 @pytest.mark.parametrize("kind", KEYS)
+@pytest.mark.slow
 def test_a_key_of_any_type_matches_its_stored_row(target, staging, kind):
     staging = staging(key="k")
     staging.write(v=[0, 1, 2], k=KEYS[kind])
@@ -84,6 +85,7 @@ def test_a_key_of_any_type_matches_its_stored_row(target, staging, kind):
 
 @on_all
 @pytest.mark.parametrize("kind", ASCENDING)
+@pytest.mark.slow
 def test_the_greatest_version_wins_against_the_stored_row(target, staging, kind):
     staging, versions = staging(key="k", version="version", deleted="gone"), ASCENDING[kind]
     for label, positions in [("first", [1] * 5), ("second", [0, 1, 2, 0, 1])]:

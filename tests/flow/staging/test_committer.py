@@ -50,6 +50,7 @@ def begin_epoch(staging, restored=()):
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 def test_faults_at_any_step_change_no_call(tmp_path, monkeypatch, seed):
     rng, calls = random.Random(seed), Calls()
     monkeypatch.setattr(stored_parts, "PART_BYTES", rng.choice([16, 1 << 20]))

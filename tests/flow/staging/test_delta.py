@@ -33,6 +33,7 @@ def before_the_next_merge(monkeypatch, interfere):
     "key",
     [int, lambda n: f"o'{n:03}", date.fromordinal, lambda n: datetime.fromtimestamp(n, UTC)],
 )
+@pytest.mark.slow
 def test_one_merge_reads_only_the_files_within_the_bounds_of_its_keys(target, staging, key):
     staging, offset = staging(key="k"), 730_000 if key == date.fromordinal else 0
     for start in (100, 200, 300):
