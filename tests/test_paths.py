@@ -133,7 +133,7 @@ def test_a_stream_in_a_folder_named_tilde_does_not_start_over(home):
     pq.write_table(ROWS, "in/1.parquet")
     run("./~")
     pq.write_table(pa.table({"k": [4]}), "in/2.parquet")
-    with pytest.raises(laminar.ConfigError, match=r"write './~/state' to continue"):
+    with pytest.raises(laminar.ConfigError, match="work/~/state is not empty: pass that path"):
         run("~")
     run("./~")
     assert keys("./~/out") == [1, 2, 3, 4]
@@ -241,10 +241,10 @@ def test_a_replica_in_a_folder_named_tilde_does_not_start_empty(home):
     for folder in (Path(), home):
         (folder / "~/replica").mkdir(parents=True)
         (folder / "~/replica/log").touch()
-    with pytest.raises(laminar.ConfigError, match=r"write './~/replica' to continue"):
+    with pytest.raises(laminar.ConfigError, match="work/~/replica is not empty"):
         laminar.NodeConfig("a", voters=("a",), replica_folder="~/replica")
     (home / "node.toml").write_text('node = "a"\nvoters = ["a"]\nreplica_folder = "~/replica"\n')
-    with pytest.raises(laminar.ConfigError, match=f"{home}/~/replica has files"):
+    with pytest.raises(laminar.ConfigError, match=f"{home}/~/replica is not empty"):
         read_config("~/node.toml")
 
 

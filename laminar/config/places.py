@@ -27,8 +27,8 @@ def check_not_stranded(given: str | os.PathLike[str], argument: str, base: Path 
     home, stranded = os.path.expanduser(name), base / name
     if home != name and stranded.is_dir() and any(stranded.iterdir()):
         raise ConfigError(
-            f"{argument} {name} is in the home folder, but {stranded.absolute()} has files: "
-            f"write './{name}' to continue with them, or move them to {home}"
+            f"{argument} {name} is in the home folder, but {stranded.absolute()} is not empty: "
+            f"pass that path to continue with its contents, or move them to {home}"
         )
 
 

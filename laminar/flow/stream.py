@@ -323,7 +323,7 @@ class KeyedStream:
         *,
         within: Duration | None = None,
         how: Literal["inner", "left"] = "inner",
-        right_columns: Mapping[str, pa.DataType] | None = None,
+        right_columns: Mapping[str, pa.DataType | str] | None = None,
         late: tuple[Sink | None, Sink | None] = (None, None),
         name: str | None = None,
     ) -> Stream:
@@ -346,7 +346,7 @@ class KeyedStream:
         *,
         within: Duration | None = None,
         how: Literal["inner", "left"] = "inner",
-        right_columns: Mapping[str, pa.DataType] | None = None,
+        right_columns: Mapping[str, pa.DataType | str] | None = None,
         late: tuple[Sink | None, Sink | None] = (None, None),
         name: str | None = None,
     ) -> Stream:
@@ -362,7 +362,7 @@ class KeyedStream:
         other: KeyedStream,
         within: Duration | None,
         how: str,
-        right_columns: Mapping[str, pa.DataType] | None,
+        right_columns: Mapping[str, pa.DataType | str] | None,
         late: tuple[Sink | None, Sink | None],
         name: str | None,
         *,
@@ -387,7 +387,7 @@ class KeyedStream:
             times = (self.stream.time, other.stream.time)
         _check_late_pair(late, timed=times is not None)
         within_us = None if within is None else micros(within, "within")
-        schema = None if right_columns is None else pa.schema(dict(right_columns))
+        schema = None if right_columns is None else pa.schema(dict(right_columns))  # type: ignore[arg-type]
         left, name = how == "left", _checked_name(name)
         join = steps.Join(self.columns, times, within_us, asof, left, schema, tuple(late), name)
         time = self.stream.time if times else None  # otherwise rows of any age can still match

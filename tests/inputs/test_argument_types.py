@@ -139,3 +139,25 @@ def test_a_stream_that_recorded_its_markers_as_text_resumes(source, letters, tmp
         job = flow.read(source(letters.parent, csv=csv)).write(flow.parquet(folder / "out"))
         flow.run(job, store=folder / "state", workers=1, available_now=True)
     assert pq.read_table(folder / "out").sort_by("k")["v"].to_pylist() == ["NA", None, None]
+
+
+@pytest.mark.slow
+def test_a_stream_that_recorded_numbers_for_the_flags_of_top_resumes(tmp_path):
+    def run(values):
+        pq.write_table(
+            pa.table({"k": [0] * len(values), "v": values}), folder / f"{values[0]}.parquet"
+        )
+        least = flow.read(flow.folder(folder)).key_by("k").top(1, by="v", descending=0, ties=1)
+        job = least.write(flow.parquet(tmp_path / "out"))
+        flow.run(job, store=tmp_path / "state", workers=1, available_now=True)
+
+    (folder := tmp_path / "in").mkdir()
+    run([5, 7])
+    plan = tmp_path / "state/job/plan"
+    released = (
+        plan.read_text().replace('["v", false]', '["v", 0]').replace('"ties": true', '"ties": 1')
+    )
+    assert '["v", 0]], "ties": 1' in released
+    plan.write_text(released)
+    run([6, 8])  # without its state, the step would emit 6
+    assert pq.read_table(tmp_path / "out")["v"].to_pylist() == [5, 5]

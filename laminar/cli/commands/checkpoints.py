@@ -14,10 +14,11 @@ from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
 from laminar.cli.streams import print_error
 from laminar.cli.text import one_line, table
+from laminar.config.places import check_not_stranded
 from laminar.errors import ConfigError, StoreError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
-from laminar.support.paths import is_uri
+from laminar.support.paths import is_uri, user_path
 from laminar.support.units import duration, plural, size
 
 EXIT_DAMAGED: Final = 1
@@ -28,7 +29,8 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` when the store has no such job or checkpoint.
     """
-    if not is_uri(arguments.store) and not Path(arguments.store).is_dir():
+    check_not_stranded(arguments.store, "the store")
+    if not is_uri(place := user_path(arguments.store)) and not Path(place).is_dir():
         raise ConfigError(f"{arguments.store} is not a folder")
     try:
         return _run(open_store(arguments.store), arguments)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Final
 
 from laminar.cli.options.common import Adder, add_command
@@ -35,7 +34,6 @@ def register(add: Adder) -> None:
         action = actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
         action.add_argument(
             "store",
-            type=os.path.expanduser,
             metavar="STORE",
             help="checkpoint store: a folder or a URI",
         )

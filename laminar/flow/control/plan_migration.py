@@ -1,6 +1,7 @@
-"""Migrates the stored plans of formats 2 and 3 to a graph of steps. Pure.
+"""Migrates the stored plans of earlier releases. Pure.
 
-Their steps are a list of entries in the order of their numbers, without names or traits.
+In formats 2 and 3, the steps are a list of entries in the order of their numbers, without names or
+traits.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ from collections.abc import Sequence
 from graphlib import TopologicalSorter
 from itertools import count, starmap, zip_longest
 from typing import Final
+
+from msgspec.structs import replace
 
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sources import START_OVER
@@ -41,6 +44,15 @@ def migrated_graph(version: int, steps: Sequence[str | Entry], plan: Plan, job: 
                 f"{before!r} and is now {after!r}. Revert the change, or {START_OVER}"
             )
     return _graph_of_entries(now)
+
+
+def migrated_top(node: Node) -> Node:
+    """Releases up to 0.7.0 stored the arguments of ``top`` as they were given, as in ``ties=1``."""
+    what = node.what
+    if what["op"] != "top":
+        return node
+    order = [[column, bool(is_descending)] for column, is_descending in what["order"]]
+    return replace(node, what=what | {"order": order, "ties": bool(what.get("ties"))})
 
 
 def entries(plan: Plan) -> list[Entry]:

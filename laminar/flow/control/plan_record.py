@@ -10,7 +10,12 @@ import msgspec
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError
 from laminar.flow.connectors.known_paths import KnownPaths, Place
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.control.plan_migration import GRAPH_FORMAT, TEXT_FORMAT, migrated_graph
+from laminar.flow.control.plan_migration import (
+    GRAPH_FORMAT,
+    TEXT_FORMAT,
+    migrated_graph,
+    migrated_top,
+)
 from laminar.flow.control.step_graph import Entry, Graph
 from laminar.flow.execution_plan import Plan
 from laminar.state.snapshot import Json
@@ -64,11 +69,14 @@ class PlanRecord(_Header, omit_defaults=True):
 
     def graph_at(self, checkpoint: int | None, plan: Plan, job: str) -> Graph:
         """The steps of ``checkpoint``. A record of format 2 is only compared with ``plan``."""
+        earlier = self.superseded
         if self.format < GRAPH_FORMAT:
-            return migrated_graph(self.format, self.steps, plan, job)
-        if self.superseded and checkpoint is not None and checkpoint <= self.superseded.checkpoint:
-            return self.superseded.graph
-        return self.graph
+            graph = migrated_graph(self.format, self.steps, plan, job)
+        elif earlier and checkpoint is not None and checkpoint <= earlier.checkpoint:
+            graph = earlier.graph
+        else:
+            graph = self.graph
+        return list(map(migrated_top, graph))
 
 
 def read_record(store: Store, job: str) -> PlanRecord:
