@@ -269,11 +269,14 @@ async def test_a_sender_that_never_blocks_yields_to_the_event_loop(through):
                 "x", sender=sender, receiver=local, partitioner=SinglePartitioner("b"), inputs=[]
             )
             send = partial(aligned.send, numbered(0, 1))
+
+        async def fill_half_a_window():
+            """In one task: between two tasks the loop would run, and send what has collected."""
+            for _ in range(sender.config.control_frames_max // 2):
+                await send()
+
         await send()
-        for _ in range(sender.config.control_frames_max // 2):
-            if not await cancelled_at(send(), 1):
-                return
-        pytest.fail("half a window was filled without a pause")
+        assert not await cancelled_at(fill_half_a_window(), 1), "the sender made no pause"
 
 
 @pytest.mark.slow
