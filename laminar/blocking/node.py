@@ -100,7 +100,7 @@ class BlockingNode:
             self._node, self._thread.is_open = None, False
             self._stack.__exit__(*error)
 
-    if not TYPE_CHECKING:  # a type checker goes on reporting the mistake
+    if not TYPE_CHECKING:  # so that type checkers still report this misuse
 
         async def __aenter__(self) -> Self:
             raise TypeError("laminar.connect is for a plain `with`: in async code, use Node")

@@ -194,7 +194,7 @@ def _is_of_kind(value: object, kind: Any) -> bool:
         return isinstance(value, Iterable) and not isinstance(value, str | bytes)
     if getattr(kind, "_is_protocol", False):  # an object may lack the methods that go unused
         members = [name for name in vars(kind) if name[0] != "_" or name.startswith("__arrow")]
-        is_builtin = type(value).__module__ == "builtins"  # such as text, which has `split`
+        is_builtin = library_of(type(value)) == "builtins"  # such as text, which has `split`
         owners = type(value), value  # the class first, because a property of the value may raise
         return not is_builtin and any(hasattr(owner, name) for owner in owners for name in members)
     return isinstance(value, kind)

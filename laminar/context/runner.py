@@ -28,7 +28,6 @@ from laminar.compute.function import PackedFunction
 from laminar.context.notebook import ProgressBar
 from laminar.context.workers import WorkerPools
 from laminar.hosting.user_modules import module_sources
-from laminar.support.numpy_scalars import python_value
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.query.job import QueryPlan, SqlJob
@@ -82,7 +81,7 @@ class JobRunner:
         size = sizing.on_cluster([1]) if self._is_remote else sizing.on_this_machine()
         fields = write_options.spec_fields() | {"process": self._options.process}
         return JobSpec.of_named(
-            inputs, python_value(partitions), size, sizing=sizing, out=os.fspath(out), **fields
+            inputs, partitions, size, sizing=sizing, out=os.fspath(out), **fields
         )
 
     def reserve_query_workers(self, job: SqlJob) -> SqlJob:

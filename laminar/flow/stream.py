@@ -124,7 +124,7 @@ class Stream:
             rows = keyed._fold(steps.Upsert(changes.version is not None), name and f"to {name}")
         return Job(Step(steps.Write(sink, name), (rows.step,)))
 
-    if not TYPE_CHECKING:  # a type checker goes on reporting the mistake
+    if not TYPE_CHECKING:  # so that type checkers still report this misuse
 
         def __getattr__(self, name: str) -> NoReturn:
             raise _no_such_step(self, name, KeyedStream, "call .key_by(column) first")

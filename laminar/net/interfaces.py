@@ -25,8 +25,8 @@ def interface_hosts(name: str) -> list[str]:
 
     found: dict[str, list[str]] = {}
     for interface, addresses in psutil.net_if_addrs().items():
-        ipv4 = [it.address for it in addresses if it.family == socket.AF_INET]
-        ipv6 = [it.address for it in addresses if it.family == socket.AF_INET6]
+        ipv4 = [entry.address for entry in addresses if entry.family == socket.AF_INET]
+        ipv6 = [entry.address for entry in addresses if entry.family == socket.AF_INET6]
         if hosts := ipv4 + [ip for ip in ipv6 if not ipaddress.ip_address(ip).is_link_local]:
             found[interface] = hosts
     if name not in found:

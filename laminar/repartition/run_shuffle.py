@@ -46,7 +46,6 @@ from laminar.hosting.local import LocalHost
 from laminar.io.input_options import InputOptions
 from laminar.partition.hash_names import HashName
 from laminar.repartition.__main__ import WORKER_MODULE, worker_arguments
-from laminar.support.numpy_scalars import python_value
 
 if TYPE_CHECKING:
     from laminar.repartition.planner.preview import Preview
@@ -163,12 +162,12 @@ def run_shuffle(
             out=out,
             reading=source.reading,
             **writing.spec_fields(split_hot_keys=bool(split_hot_keys)),
-            partitions=python_value(partitions),
+            partitions=partitions,
             hash=hash,
             sizing=sizing,
             **(host.size if host else sizing.on_this_machine())._asdict(),
             resume=normalized_resume(resume),
-            save_every_s=python_value(save_every_s),
+            save_every_s=save_every_s,
             process=placing.process,
         )
         if isinstance(data, ArrowStream):

@@ -10,7 +10,7 @@ class AsyncOnly:
 
     __slots__ = ()
 
-    if not TYPE_CHECKING:  # a type checker goes on reporting the mistake
+    if not TYPE_CHECKING:  # so that type checkers still report this misuse
 
         def __enter__(self) -> NoReturn:
             raise TypeError(

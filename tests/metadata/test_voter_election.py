@@ -35,7 +35,7 @@ def test_every_node_can_lead_and_each_grant_has_a_higher_token():
     assert tokens == sorted(set(tokens))
 
 
-def test_nobody_leads_until_the_log_is_migrated(monkeypatch, caplog):
+def test_no_node_leads_until_the_log_is_migrated(monkeypatch, caplog):
     async def check(nodes, _):
         with anyio.move_on_after(10):
             async with nodes[0].lead("reports"):

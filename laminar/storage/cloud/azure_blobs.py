@@ -69,7 +69,7 @@ class Container:
         """All blobs below a folder."""
         blobs = self._store().list(key).collect()
         parents = {blob["path"].rpartition("/")[0] for blob in blobs}
-        folders = {str(it) for parent in parents for it in PurePosixPath(parent, "_").parents}
+        folders = {str(path) for parent in parents for path in PurePosixPath(parent, "_").parents}
         return self._files(blobs, folders)
 
     def put(self, key: str, file: Path) -> None:

@@ -12,7 +12,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from importlib.util import find_spec
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
@@ -45,6 +44,7 @@ from laminar.storage.cloud.tokens import (
     provide_azure_token,
     provide_google_token,
 )
+from laminar.support.paths import absolute_path, is_uri
 from laminar.support.redaction import with_escaped_password, without_secrets
 
 if TYPE_CHECKING:
@@ -226,8 +226,8 @@ def delta_options(location: str) -> dict[str, Any]:
     """
     if location.lower().startswith("file://") and "/../" in location:
         location = unquote(urlsplit(location).path)  # deltalake would remove link/.. from a URI
-    if "://" not in location:  # deltalake would expand a tilde; abspath would misread link/..
-        return {"table_uri": str(Path(location).absolute())}
+    if not is_uri(location):  # deltalake would expand a tilde
+        return {"table_uri": absolute_path(location)}
     options = _settings(location) | _temporary_credentials(location)
     if is_azure_account(location) and needs_azure_token(azure_place(location)):
         options["azure_storage_token"] = azure_token()
