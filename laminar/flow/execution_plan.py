@@ -19,9 +19,8 @@ from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import Source, dead_letter_rows, decoded_rows
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
-from laminar.flow.operators.time_order import Order
 from laminar.flow.operators.windows import Grid, pane_partials
-from laminar.flow.steps import WINDOW, EventTime, Fold, Join, Map, Stateless, Step, Window
+from laminar.flow.steps import DROP, WINDOW, EventTime, Fold, Join, Map, Stateless, Step, Window
 from laminar.flow.stream import Job
 
 LINKS_MAX: Final = 1000
@@ -57,8 +56,8 @@ class Branch:
     """The user's name for the sink."""
     slot: int = 0
     """For a source, the number under which the watermarks of its splits are checkpointed."""
-    order: Order | None = None
-    """How the receiver orders the rows."""
+    version: str | None = None
+    """For a sink with a key and without a version, the event-time column that serves as one."""
 
     @property
     def functions(self) -> list[object]:
@@ -106,8 +105,18 @@ class Stage:
     outputs: list[Branch] = field(default_factory=list)
     late: dict[int, Branch] = field(default_factory=dict)
     """The sinks for late rows, by side."""
-    order: Order | None = None
-    """How the input is put into event-time order, if results depend on that."""
+    lateness_us: int = 0
+    """The greatest of the sources whose event time reaches the stage."""
+
+    @property
+    def sorts_rows(self) -> bool:
+        """Whether the input waits for the watermark, to be processed in event-time order."""
+        return isinstance(self.operator, Fold) and self.operator.sorts_rows
+
+    @property
+    def follows_source(self) -> bool:
+        """Whether the results depend on the order in which the source has its rows."""
+        return isinstance(self.operator, Fold) and self.operator.order == "source"
 
     @property
     def output_links(self) -> list[str]:
@@ -124,15 +133,7 @@ class Stage:
         """Names the stateful step in messages."""
         if self.operator is not None and self.operator.name is not None:
             return f"the step {self.operator.name!r}"
-        methods = {
-            Aggregates: "aggregate",
-            Ranking: "top",
-            steps.Custom: "fold",
-            steps.Upsert: "upsert",
-        }
-        method = "join"
-        if self.reduction is not None:
-            method = methods.get(type(self.reduction), "deduplicate")
+        method = self.operator.method if isinstance(self.operator, Fold) else "join"
         return f"the {method} by {', '.join(self.inputs[0].columns)}"
 
     @property
@@ -146,7 +147,7 @@ class Stage:
         operator = self.operator
         if isinstance(operator, Fold):
             windowed = isinstance(operator.window, Window | steps.Session)
-            return bool(operator.timer or operator.ttl or windowed or self.order)
+            return bool(operator.timer or operator.ttl or windowed or self.sorts_rows)
         return operator is not None and operator.times is not None
 
     @property
@@ -186,6 +187,31 @@ class Plan:
         """The outputs of all sources."""
         return [branch for source in self.sources for branch in source.outputs]
 
+    def consumers(self, source: SourceStage) -> dict[str, Stage]:
+        """The stages that a source feeds directly, by link."""
+        links = {branch.name for branch in source.outputs}
+        inputs = ((link.name, stage) for stage in self.stages for link in stage.inputs)
+        return {name: stage for name, stage in inputs if name in links}
+
+    def has_one_reader(self, source: SourceStage) -> bool:
+        """Whether one worker reads the splits of an ordered source, because their order matters.
+
+        It also decides between rows with equal versions or timestamps.
+        """
+        times = {branch.name: branch.event_time for branch in source.outputs}
+        untimed = {name for name, time in times.items() if time is None or time.processing}
+        for stage in self.stages:
+            fold, inputs = stage.operator, {link.name for link in stage.inputs}
+            if isinstance(stage.reduction, steps.Upsert):
+                if inputs & {*times, *untimed}:
+                    return True
+            elif isinstance(fold, Fold) and fold.order and fold.depends_on_order:
+                if inputs & times.keys():
+                    return True
+            elif inputs & untimed and not isinstance(stage.reduction, Aggregates):
+                untimed.update(stage.output_links)  # only totals forget the order of their rows
+        return False
+
     def origins(self) -> dict[str, set[str]]:
         """For each link, the source links whose event time reaches it."""
         origins: dict[str, set[str]] = {}
@@ -215,7 +241,7 @@ def make_plan(job: Job, *, shared: bool = True) -> Plan:
         if not isinstance(step.operation, steps.Write):
             raise TypeError("a job must end with write")
         planner.write(step.inputs[0], step.operation)
-    _add_orders(planner.plan)
+    _add_lateness(planner.plan)
     _add_dead_letters(planner.plan)
     return planner.plan
 
@@ -241,7 +267,10 @@ class _Planner:
         else:
             stage, operations = self._add_stage(None, (), [step]), ()
         name = f"{stage.name}-{len(stage.outputs)}" if stage.outputs else stage.name
-        stage.outputs.append(Branch(name, operations, write.sink, write.name))
+        fold, version = origin.operation, None
+        if isinstance(fold, Fold) and isinstance(fold.reduction, steps.Upsert):
+            version = fold.time if fold.order == "time" else None
+        stage.outputs.append(Branch(name, operations, write.sink, write.name, version=version))
 
     def _stage_of(self, step: Step) -> SourceStage | Stage:
         if step not in self._planned or not self.plan.shared:
@@ -263,7 +292,7 @@ class _Planner:
             operation = replace(operation, combined=isinstance(operation.reduction, Aggregates))
         stage = self._add_stage(operation, key.columns, inputs)
         for side, sink in enumerate(operation.late):
-            if sink is not None:
+            if isinstance(sink, Sink):
                 stage.late[side] = Branch(late_sink_name(stage.name, side), (), sink)
         return stage
 
@@ -304,7 +333,7 @@ def _paths(step: Step) -> Iterator[_Path]:
 def _combiner(fold: Fold, key: tuple[str, ...]) -> steps.Function | None:
     """A function that shrinks batches before the exchange, if ``fold`` does not need every row."""
     reduction, window = fold.reduction, fold.window
-    if fold.ttl or isinstance(window, steps.Session) or fold.late != (None,):
+    if fold.ttl or isinstance(window, steps.Session) or fold.late[0] not in (None, DROP):
         return None
     if isinstance(reduction, Ranking):
         return reduction if fold.by == key else None
@@ -315,52 +344,12 @@ def _combiner(fold: Fold, key: tuple[str, ...]) -> steps.Function | None:
     return None if WINDOW in key else partial(pane_partials, reduction, Grid(window))
 
 
-def _add_orders(plan: Plan) -> None:
-    """Order the input of each stage whose results depend on it, if it has an order."""
-    # By link, how far rows that are in order may be ahead of its watermark.
-    lateness: dict[str, int] = {}
-    for branch in plan.source_branches:
-        if branch.event_time and not branch.event_time.processing:
-            lateness[branch.name] = branch.event_time.lateness_us
-    timed = set(lateness)
+def _add_lateness(plan: Plan) -> None:
+    times = {branch.name: branch.event_time for branch in plan.source_branches}
     origins = plan.origins()
-    orders: dict[str, Order | None] = {}
     for stage in plan.stages:
-        fold, names = stage.operator, [link.name for link in stage.inputs]
-        if not all(origins[name] and origins[name] <= timed for name in names):
-            continue
-        if isinstance(fold, Fold) and fold.time is not None:
-            if fold.timer:
-                stage.order = Order(fold.time, 0, sorts=True)
-            elif lateness.keys() >= set(names) and _depends_on_order(fold):
-                needs_time = fold.reduction == steps.Upsert(has_version=False)
-                lateness_us = min(lateness[name] for name in names)
-                stage.order = Order(fold.time, lateness_us, needs_time=needs_time)
-        orders |= dict.fromkeys(names, stage.order)
-        if (emitted := _output_lateness(stage)) is not None:
-            lateness |= dict.fromkeys(stage.output_links, emitted)
-    for sender in plan.senders:
-        for index, branch in enumerate(sender.outputs):
-            if branch.sink is None:
-                sender.outputs[index] = replace(branch, order=orders.get(branch.name))
-
-
-def _depends_on_order(fold: Fold) -> bool:
-    if isinstance(fold.window, steps.Session):
-        return False  # it sorts its rows anyway
-    return fold.ttl is not None or not isinstance(fold.reduction, Aggregates | Ranking)
-
-
-def _output_lateness(stage: Stage) -> int | None:
-    """None for output that is not in event-time order: updates, totals and pairs of rows."""
-    fold = stage.operator
-    if not isinstance(fold, Fold):
-        return 0 if fold is not None and fold.asof else None
-    if fold.window is not None:
-        return None if isinstance(fold.window, steps.Whole) else 0
-    if stage.order is None or isinstance(fold.reduction, Aggregates | Ranking):
-        return None
-    return stage.order.lateness_us
+        reaching = (times[name] for link in stage.inputs for name in origins[link.name])
+        stage.lateness_us = max((time.lateness_us for time in reaching if time), default=0)
 
 
 def _add_dead_letters(plan: Plan) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -14,6 +14,7 @@ from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
+from laminar.flow.staging.changes import ChangeColumns
 from laminar.state.keyed_state import KeyedState
 
 WINDOW: Final = "window"
@@ -21,6 +22,17 @@ WINDOW: Final = "window"
 
 WINDOW_END: Final = "window_end"
 """The column that holds the end of a session."""
+
+DROP: Final = "drop"
+
+Late: TypeAlias = Sink | Literal["drop"] | None
+"""Where late rows go. With None, a late row fails the job."""
+
+RowOrder: TypeAlias = Literal["time", "source"]
+"""What orders the rows of a key: event time, or their place in the source."""
+
+MAX_FUTURE_US: Final = 86_400 * 10**6
+"""The default of ``max_future``. Local times without a zone are up to 14 hours ahead of UTC."""
 
 Function: TypeAlias = Callable[[pa.RecordBatch], ArrowData | Mapping[str, Any] | None]
 """Transforms a batch into any Arrow-compatible data, a dict of columns, or None for no rows."""
@@ -64,6 +76,7 @@ class EventTime:
     lateness_us: int = 0
     idle_timeout_us: int | None = None
     max_future_us: int | None = None
+    """None for :data:`MAX_FUTURE_US`, which never resets a checkpointed watermark."""
     processing: bool = False
     """Whether the column is added from the wall clock."""
 
@@ -87,7 +100,6 @@ class Window:
     column: str
     length_us: int
     every_us: int
-    late: Sink | None = None
     timezone: str | None = None
 
 
@@ -97,7 +109,6 @@ class Session:
 
     column: str
     gap_us: int
-    late: Sink | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,9 +142,10 @@ class Deduplicate:
 
 @dataclass(frozen=True, slots=True)
 class Upsert:
-    """Passes the changes of each key on to a keyed sink, in order and on one worker."""
+    """Passes the changes of each key on to a keyed sink, on one worker."""
 
-    has_version: bool
+    changes: ChangeColumns
+    """Those of the sink. If event time orders the rows, it is their version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,6 +172,10 @@ class Fold:
     time: str | None = None
     """The event-time column of the input."""
     name: str | None = None
+    order: RowOrder | None = None
+    """None if the rows arrive in order, or if their order does not matter."""
+    late: tuple[Late, ...] = (None,)
+    """For each input."""
 
     @property
     def timer(self) -> Timer | None:
@@ -167,9 +183,24 @@ class Fold:
         return self.reduction.timer if isinstance(self.reduction, Custom) else None
 
     @property
-    def late(self) -> tuple[Sink | None, ...]:
-        """The sink for the late rows of each input."""
-        return (self.window.late if isinstance(self.window, Window | Session) else None,)
+    def method(self) -> str:
+        """Names the step in messages."""
+        names = {Aggregates: "aggregate", Ranking: "top", Custom: "fold", Upsert: "upsert"}
+        return names.get(type(self.reduction), "deduplicate")
+
+    @property
+    def depends_on_order(self) -> bool:
+        """Whether the reduction's result depends on the order of a key's rows."""
+        if isinstance(self.reduction, Aggregates):
+            return self.reduction.is_ordered
+        return not isinstance(self.reduction, Ranking)
+
+    @property
+    def sorts_rows(self) -> bool:
+        """Whether rows wait for the watermark. A session sorts its own; others compare times."""
+        if self.order != "time" or isinstance(self.window, Session):
+            return False
+        return self.ttl is not None or isinstance(self.reduction, Custom | Deduplicate)
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +214,7 @@ class Join:
     asof: bool = False
     left: bool = False
     right_columns: pa.Schema | None = None
-    late: tuple[Sink | None, ...] = (None, None)
+    late: tuple[Late, ...] = (None, None)
     name: str | None = None
 
 
@@ -222,7 +253,7 @@ def emits_updates(step: Step) -> bool:
 
 def origin_of(step: Step) -> Step:
     """The step whose rows this one maps, filters or partitions."""
-    while isinstance(step.operation, Map | Filter | KeyBy):
+    while isinstance(step.operation, Stateless | KeyBy):
         step = step.inputs[0]
     return step
 
@@ -231,3 +262,14 @@ def result_key(step: Step) -> tuple[str, ...]:
     """The key of the windows or totals that this step passes on, which arrive in no fixed order."""
     fold = origin_of(step).operation
     return fold.by if isinstance(fold, Fold) and fold.window is not None else ()
+
+
+def order_remedies(*, is_sink: bool, suggests_time: bool = True) -> str:
+    """The advice for a step that no order reaches."""
+    remedies = ["pass version= to the sink"] if is_sink else []
+    if suggests_time:
+        remedies.append("order the source's rows with event_time()")
+    place = "write" if is_sink else "key_by"
+    return ", or ".join(
+        [*remedies, f"call any_order() before {place} if the order does not matter"]
+    )

@@ -6,8 +6,7 @@ optional ``name`` of a source, stateful step or sink identifies it when a change
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Iterable, Mapping, Sequence, Sized
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal, NoReturn
 
@@ -15,22 +14,24 @@ import pyarrow as pa
 
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
-from laminar.flow import steps
-from laminar.flow.change_order import is_in_order, order_warnings
+from laminar.flow import row_order, step_arguments, steps
 from laminar.flow.connectors.sinks import Sink, check_sink
 from laminar.flow.connectors.sources import Source
 from laminar.flow.durations import Duration, micros, positive_micros
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.flow.operators.ranking import Ranking
-from laminar.flow.operators.windows import check_timezone
+from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.sink import StagedSink
-from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Step
+from laminar.flow.step_arguments import checked_late, checked_name
+from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Late, Step
 from laminar.partition.partitioner import column_index, key_names
 
 DEFAULT_NAME: Final = "job"
 """Distinct jobs may share this name, so the location of their stores tells them apart."""
 
 _ORDER: Final = "#order"
+_LATE_REMEDY: Final = 'pass "drop", or a sink such as flow.parquet(…)'
+_JOIN_LATE_REMEDY: Final = 'pass "drop", or (left_sink, right_sink)'
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,8 @@ class Stream:
     step: Step
     time: str | None = None
     """The event-time column."""
+    accepts_any_order: bool = False
+    """See :meth:`any_order`."""
 
     @checks_arguments()
     def map(self, function: Function) -> Stream:
@@ -74,8 +77,19 @@ class Stream:
                     f"the streams of a union need the same event-time column, got {self.time!r} "
                     f"and {other.time!r}"
                 )
-        inputs = tuple(stream.step for stream in (self, *others))
-        return replace(self, step=Step(steps.Union(), inputs))
+        if not others:
+            return self
+        streams = (self, *others)
+        union = Step(steps.Union(), tuple(stream.step for stream in streams))
+        return Stream(union, self.time, all(stream.accepts_any_order for stream in streams))
+
+    def any_order(self) -> Stream:
+        """Declare that the next stateful step or sink may take the rows of a key in any order.
+
+        That step is then neither refused nor delayed for the sake of order. Timers and the
+        aggregates ``first`` and ``last`` still follow event time, if the stream has one.
+        """
+        return replace(self, accepts_any_order=True)
 
     @checks_arguments()
     def event_time(
@@ -90,8 +104,8 @@ class Stream:
 
         The watermark of a split is its latest timestamp minus ``lateness``. A split without rows
         for ``idle_timeout`` stops holding the watermark back. Timestamps more than ``max_future``
-        ahead of the wall clock do not advance it; setting this also resets a checkpointed
-        watermark that is beyond the bound.
+        ahead of the wall clock, by default one day, do not advance it; passing this also resets a
+        checkpointed watermark that is beyond the bound.
         """
         idle_us = None if idle_timeout is None else positive_micros(idle_timeout, "idle_timeout")
         future_us = None if max_future is None else micros(max_future, "max_future")
@@ -115,19 +129,25 @@ class Stream:
     def write(self, sink: Sink, *, name: str | None = None) -> Job:
         """Write each row exactly once. For several sinks, see :func:`laminar.flow.combine`."""
         check_sink(sink, "sink")
-        rows, name = self, _checked_name(name)
-        if isinstance(sink, StagedSink) and (changes := sink.changes):
-            for warning in order_warnings(self.step, changes):
-                warnings.warn(warning, stacklevel=2)
-            time = None if is_in_order(self.step, changes.key) else self.time
-            keyed = replace(self, time=time).key_by(*changes.key)
-            rows = keyed._fold(steps.Upsert(changes.version is not None), name and f"to {name}")
+        rows, name = self, checked_name(name)
+        if isinstance(sink, StagedSink) and sink.changes is not None:
+            rows = self._upsert(sink.changes, name and f"to {name}")
         return Job(Step(steps.Write(sink, name), (rows.step,)))
 
     if not TYPE_CHECKING:  # so that type checkers still report this misuse
 
         def __getattr__(self, name: str) -> NoReturn:
             raise _no_such_step(self, name, KeyedStream, "call .key_by(column) first")
+
+    def _upsert(self, changes: ChangeColumns, name: str | None) -> Stream:
+        order = None
+        if not self.accepts_any_order:
+            row_order.check_one_row_per_key(self.step, changes.key)
+            if changes.version is None:
+                order = row_order.order_for_sink(self.step, self.time, changes)
+        if order == "time":
+            changes = replace(changes, version=self.time)
+        return self.key_by(*changes.key)._fold(steps.Upsert(changes), name, order)
 
     def _timed(self, time: steps.EventTime) -> Stream:
         if steps.is_keyed(self.step):
@@ -153,70 +173,62 @@ class KeyedStream:
     columns: tuple[str, ...]
     spans: steps.Window | steps.Session | steps.Whole | None = None
     expiry: steps.Ttl | None = None
+    late: Late = None
 
-    @checks_arguments(late="pass one such as flow.parquet(…)")
+    @checks_arguments(late=_LATE_REMEDY)
     def window(
         self,
         length: Duration | None = None,
         every: Duration | None = None,
         *,
-        late: Sink | None = None,
+        late: Late = None,
         timezone: str | None = None,
     ) -> KeyedStream:
         """Group by tumbling windows of ``length``, or hopping ones that start every ``every``.
 
-        Each window is emitted once, with its start in the column ``window``. Late rows are counted
-        and written to ``late``, if given. Windows are aligned to midnight of 1970-01-01 in
-        ``timezone`` (an IANA name; default UTC).
+        Each window is emitted once, with its start in the column ``window``. Windows are aligned to
+        midnight of 1970-01-01 in ``timezone`` (an IANA name; default UTC). A row that has missed a
+        window, or has no timestamp, fails the job, unless ``late`` is a sink for it or ``"drop"``.
 
         To regroup the results of another window, key them by ``window`` and omit ``length``.
         """
-        _check_late(late)
-        time = self._time("a window")
+        time, late = self._time("a window"), checked_late(late)
         if (length is None) != (WINDOW in self.columns):
             raise ConfigError("pass a window length, or key by `window` and omit it")
         if length is None:
             if time == WINDOW_END:
                 raise ConfigError("sessions cannot be regrouped by `window`: pass a window length")
-            return replace(self, spans=steps.Window(time, 1, 1, late))
-        length_us = micros(length, "length")
-        every_us = length_us if every is None else micros(every, "every")
-        if not 0 < every_us <= length_us or length_us % every_us:
-            raise ConfigError(
-                f"the window length must be a multiple of `every`, got {length} and {every}"
-            )
-        if timezone is not None:
-            check_timezone(timezone, every_us)
-        return replace(self, spans=steps.Window(time, length_us, every_us, late, timezone))
+            return replace(self, spans=steps.Window(time, 1, 1), late=late)
+        window = step_arguments.time_window(time, length, every, timezone)
+        return replace(self, spans=window, late=late)
 
-    @checks_arguments(late="pass one such as flow.parquet(…)")
-    def session(self, gap: Duration, *, late: Sink | None = None) -> KeyedStream:
+    @checks_arguments(late=_LATE_REMEDY)
+    def session(self, gap: Duration, *, late: Late = None) -> KeyedStream:
         """Group each key's rows into sessions, which end after ``gap`` without a row.
 
         Results have the first timestamp as ``window``, and the last one plus ``gap`` as
-        ``window_end``, their event time. Rows behind the watermark are late.
+        ``window_end``, their event time. Rows behind the watermark are late, as in :meth:`window`.
         """
-        _check_late(late)
         if {WINDOW, WINDOW_END} & set(self.columns):
             raise ConfigError("a session adds `window` and `window_end`: rename the key column")
-        session = steps.Session(self._time("a session"), positive_micros(gap, "gap"), late)
-        return replace(self, spans=session)
+        session = steps.Session(self._time("a session"), positive_micros(gap, "gap"))
+        return replace(self, spans=session, late=checked_late(late))
 
     def at_end(self) -> KeyedStream:
         """Emit each key's result once, when all input has been read."""
         return replace(self, spans=steps.Whole())
 
-    @checks_arguments()
-    def ttl(self, duration: Duration) -> KeyedStream:
+    @checks_arguments(late=_LATE_REMEDY)
+    def ttl(self, duration: Duration, *, late: Late = None) -> KeyedStream:
         """Drop a key's running state when the watermark is ``duration`` past its latest row.
 
-        Expiry is exact. The memory is freed up to an eighth of ``duration`` later.
+        Expiry is exact, because rows wait for the watermark. Those behind it are late, as in
+        :meth:`window`. The memory is freed up to an eighth of ``duration`` later.
         """
-        return replace(
-            self, expiry=steps.Ttl(self._time("a ttl"), positive_micros(duration, "duration"))
-        )
+        expiry = steps.Ttl(self._time("a ttl"), positive_micros(duration, "duration"))
+        return replace(self, expiry=expiry, late=checked_late(late))
 
-    @checks_arguments()
+    @checks_arguments(late=_LATE_REMEDY)
     def fold(
         self,
         function: FoldFunction,
@@ -225,13 +237,15 @@ class KeyedStream:
         timer: str | None = None,
         on_timer: FoldFunction | None = None,
         min_delay: Duration = 0,
+        late: Late = None,
         name: str | None = None,
     ) -> Stream:
         """Keep custom state by key, with the columns ``state`` beside the key.
 
         ``function(state, batch)`` reads with ``state.get(keys)``, writes with ``state.put(rows)``
         and returns rows to emit, or None. In a window, the key and ``batch`` include the column
-        ``window``, and the state itself is emitted when the window closes.
+        ``window``, and the state itself is emitted when the window closes. With event time, rows
+        wait for the watermark, and those behind it are late, as in :meth:`window`.
 
         ``timer`` names a timestamp column of the state. When the watermark reaches a key's value,
         it is set to null and ``on_timer(state, due)`` is called with the state rows that were due.
@@ -240,18 +254,12 @@ class KeyedStream:
         of that interval.
         """
         self._check_names(state)
-        schema = pa.schema(dict(state))  # type: ignore[arg-type]
-        delay_us = micros(min_delay, "min_delay")
-        if timer is None and on_timer is None and not delay_us:
-            return self._fold(steps.Custom(function, schema), name)
-        if timer is None or on_timer is None:
-            raise ConfigError("pass both timer and on_timer")
-        if timer not in state or not pa.types.is_timestamp(schema.field(timer).type):
-            raise ConfigError(f"timer must name a timestamp column of the state, got {timer!r}")
-        self._time("a timer")
-        self._check_running("a timer")
-        custom = steps.Custom(function, schema, steps.Timer(timer, on_timer, delay_us))
-        return self._fold(custom, name)
+        custom = step_arguments.custom_fold(function, state, timer, on_timer, min_delay)
+        if custom.timer is not None:
+            self._time("a timer")
+            self._check_running("a timer")
+        order = self._order_for("fold()", prefers_time=custom.timer is not None)
+        return self._with_late(late)._fold(custom, name, order)
 
     def aggregate(self, **columns: Aggregate) -> Stream:
         """Aggregate by key: ``aggregate(clicks="count", spent=("price", "sum"))``.
@@ -268,17 +276,22 @@ class KeyedStream:
             name = None
         self._check_names(columns)
         wanted, time = checked(columns), self.stream.time
+        if not row_order.ignores_earlier_updates(self.stream.step, wanted):
+            row_order.check_no_updates(self.stream.step, "aggregate")
         if steps.emits_updates(self.stream.step):
-            time = None  # updates have no timestamp, and arrive in order
-            if any(function in ("count", "sum", "mean") for _, _, function in wanted):
-                _warn_of_updates("aggregate", stacklevel=3)
-        aggregates = Aggregates(self._state_key, wanted, time)
+            time = None  # updates have no timestamp
+        aggregates, keyed, order = Aggregates(self._state_key, wanted, time), self, None
+        if aggregates.is_ordered:
+            if not self.stream.accepts_any_order:
+                order = self._order_for("first or last", prefers_time=True)
+            has_windows = isinstance(self.spans, steps.Window | steps.Session)
+            aggregates = replace(aggregates, needs_time=order == "time" and not has_windows)
         if time == WINDOW and aggregates.is_ordered:
             # A new window overwrites the column that orders the rows.
             rows = replace(self.stream, step=self.stream.step.inputs[0])
             keyed = replace(self, stream=rows.map(_keep_order).key_by(*self.columns).stream)
-            return keyed._fold(replace(aggregates, time=_ORDER), name)
-        return self._fold(aggregates, name)
+            aggregates = replace(aggregates, time=_ORDER)
+        return keyed._fold(aggregates, name, order)
 
     @checks_arguments()
     def top(
@@ -297,26 +310,28 @@ class KeyedStream:
         one, like SQL's ``rank()``. ``rank`` names a column to add, which counts from 1. Without a
         window, the whole ranking of the keys in each batch is emitted.
         """
-        names = [by] if isinstance(by, str) else list(by)
-        directions = descending if isinstance(descending, Sized) else [descending] * len(names)
         if n < 1:
             raise ConfigError(f"n must be a positive integer, got {n!r}")
-        if not names or len(names) != len(directions):
-            raise ConfigError("top needs at least one sort column, and one `descending` for each")
-        if steps.emits_updates(self.stream.step):
-            _warn_of_updates("top", stacklevel=4)
-        order = tuple(zip(names, directions, strict=True))
+        order = step_arguments.sort_order(by, descending)
+        row_order.check_no_updates(self.stream.step, "top")
         known = (self.stream.time, *steps.result_key(self.stream.step))
-        used = (*names, *self._state_key)
+        used = (*dict(order), *self._state_key)
         later = tuple(column for column in known if column and column not in used)
         return self._fold(Ranking(self._state_key, int(n), order, ties, rank, later), name)
 
-    def deduplicate(self, *, name: str | None = None) -> Stream:
-        """Emit the first row of each key. Bound the state with :meth:`ttl`."""
-        self._check_running("deduplicate")
-        return self._fold(steps.Deduplicate(), name)
+    @checks_arguments(late=_LATE_REMEDY)
+    def deduplicate(self, *, late: Late = None, name: str | None = None) -> Stream:
+        """Emit the first row of each key. Bound the state with :meth:`ttl`.
 
-    @checks_arguments(late="pass (left_sink, right_sink)", other="call key_by on it")
+        With event time, rows wait for the watermark. A row behind it that would have changed the
+        result is late, as in :meth:`window`.
+        """
+        self._check_running("deduplicate")
+        row_order.check_no_updates(self.stream.step, "deduplicate")
+        order = self._order_for("deduplicate()", prefers_time=False)
+        return self._with_late(late)._fold(steps.Deduplicate(), name, order)
+
+    @checks_arguments(late=_JOIN_LATE_REMEDY, other="call key_by on it")
     def join(
         self,
         other: KeyedStream,
@@ -324,7 +339,7 @@ class KeyedStream:
         within: Duration | None = None,
         how: Literal["inner", "left"] = "inner",
         right_columns: Mapping[str, pa.DataType | str] | None = None,
-        late: tuple[Sink | None, Sink | None] = (None, None),
+        late: tuple[Late, Late] | Literal["drop"] | None = None,
         name: str | None = None,
     ) -> Stream:
         """Pair the rows of both streams that have equal, non-null keys.
@@ -335,11 +350,11 @@ class KeyedStream:
 
         ``how="left"`` also emits a left row, padded with nulls, once it can no longer match. It
         requires ``right_columns``: the names and types of the columns to take from ``other``.
-        ``late`` is a sink for the late rows of each stream.
+        A late row fails the job, unless ``late`` is ``"drop"``, or a sink for each stream.
         """
         return self._join(other, within, how, right_columns, late, name, asof=False)
 
-    @checks_arguments(late="pass (left_sink, right_sink)", other="call key_by on it")
+    @checks_arguments(late=_JOIN_LATE_REMEDY, other="call key_by on it")
     def join_asof(
         self,
         other: KeyedStream,
@@ -347,7 +362,7 @@ class KeyedStream:
         within: Duration | None = None,
         how: Literal["inner", "left"] = "inner",
         right_columns: Mapping[str, pa.DataType | str] | None = None,
-        late: tuple[Sink | None, Sink | None] = (None, None),
+        late: tuple[Late, Late] | Literal["drop"] | None = None,
         name: str | None = None,
     ) -> Stream:
         """Pair each row with the latest row of ``other`` that has its key and is not after it.
@@ -363,7 +378,7 @@ class KeyedStream:
         within: Duration | None,
         how: str,
         right_columns: Mapping[str, pa.DataType | str] | None,
-        late: tuple[Sink | None, Sink | None],
+        late: tuple[Late, Late] | Late,
         name: str | None,
         *,
         asof: bool,
@@ -373,23 +388,16 @@ class KeyedStream:
             raise ConfigError(f"both streams of a join need the same keys: {mine} is not {others}")
         if self.spans or other.spans or self.expiry or other.expiry:
             raise ConfigError("a join takes `within`, not a window or a ttl")
-        if how not in ("inner", "left"):
-            raise ConfigError(f"how must be 'inner' or 'left', got {how!r}")
-        if how == "left" and right_columns is None:
-            raise ConfigError(
-                "a left join needs right_columns={name: type}, because it may have to emit nulls "
-                "before any right row has arrived"
-            )
+        schema = step_arguments.right_schema(how, right_columns)
         times = None
         if within is not None or asof:
             if self.stream.time is None or other.stream.time is None:
                 raise ConfigError("an interval or as-of join needs .event_time on both streams")
             times = (self.stream.time, other.stream.time)
-        _check_late_pair(late, timed=times is not None)
+        lates = step_arguments.late_pair(late, timed=times is not None)
         within_us = None if within is None else micros(within, "within")
-        schema = None if right_columns is None else pa.schema(dict(right_columns))  # type: ignore[arg-type]
-        left, name = how == "left", _checked_name(name)
-        join = steps.Join(self.columns, times, within_us, asof, left, schema, tuple(late), name)
+        left, name = how == "left", checked_name(name)
+        join = steps.Join(self.columns, times, within_us, asof, left, schema, lates, name)
         time = self.stream.time if times else None  # otherwise rows of any age can still match
         return Stream(Step(join, (self.stream.step, other.stream.step)), time)
 
@@ -416,11 +424,29 @@ class KeyedStream:
             if name in (*self._state_key, *added):
                 raise ConfigError(f"{name!r} is a key or window column: choose another name")
 
-    def _fold(self, reduction: steps.Reduction, name: str | None) -> Stream:
+    def _order_for(self, method: str, *, prefers_time: bool) -> steps.RowOrder | None:
+        if prefers_time and row_order.has_event_time(self.stream.step):
+            return "time"
+        if self.stream.accepts_any_order:
+            return None
+        return row_order.order_for_step(self.stream.step, self.columns, method)
+
+    def _with_late(self, late: Late) -> KeyedStream:
+        if late is not None and self.late is not None:
+            raise ConfigError("the window, session or ttl of this step already has late=")
+        return replace(self, late=checked_late(late) or self.late)
+
+    def _fold(
+        self, reduction: steps.Reduction, name: str | None, order: steps.RowOrder | None = None
+    ) -> Stream:
         if self.expiry is not None:
             self._check_running("a ttl")
-        fold = steps.Fold(self._state_key, reduction, self.spans, self.expiry)
-        fold = replace(fold, time=self.stream.time, name=_checked_name(name))
+            if row_order.has_event_time(self.stream.step) and not self.stream.accepts_any_order:
+                order = "time"
+        fold = steps.Fold(self._state_key, reduction, self.spans, self.expiry, order=order)
+        fold = replace(fold, time=self.stream.time, name=checked_name(name), late=(self.late,))
+        if self.late is not None and self.stream.time is None:
+            raise ConfigError("a step without event time has no late rows: remove late=")
         times = {steps.Window: WINDOW, steps.Session: WINDOW_END, steps.Whole: None}
         time = times.get(type(self.spans), self.stream.time)
         return Stream(Step(fold, (self.stream.step,)), time)
@@ -439,7 +465,7 @@ def read(source: Source, *, name: str | None = None) -> Stream:
             f"source: {type(source).__name__} cannot be replayed after a failure: pass "
             "flow.files(…), flow.folder(…), or flow.batches(function) that can start at any batch"
         )
-    return Stream(Step(steps.Read(source, _checked_name(name))))
+    return Stream(Step(steps.Read(source, checked_name(name))))
 
 
 @checks_arguments(jobs="end each stream with .write(sink)")
@@ -454,39 +480,8 @@ def combine(*jobs: Job) -> Job:
     return Job(writes[0], tuple(writes[1:]))
 
 
-def _checked_name(name: object) -> str | None:
-    if name is None or (isinstance(name, str) and name):
-        return name
-    raise ConfigError(f"the name of a step must be a non-empty string, got {name!r}")
-
-
-def _check_late(sink: object) -> None:
-    if sink is not None:
-        check_sink(sink, "late")
-
-
-def _check_late_pair(late: object, *, timed: bool) -> None:
-    if not isinstance(late, Sequence) or len(late) != 2 or (late[0] and late[0] == late[1]):
-        raise ConfigError(
-            "a join takes late=(left_sink, right_sink): two different sinks, or None for either"
-        )
-    for sink in late:
-        _check_late(sink)
-        if sink is not None and not timed:
-            raise ConfigError("a join without `within` has no late rows: remove late=")
-
-
 def _keep_order(batch: pa.RecordBatch) -> pa.RecordBatch:
     return batch.append_column(_ORDER, batch.column(column_index(batch.schema, WINDOW)))
-
-
-def _warn_of_updates(method: str, stacklevel: int) -> None:
-    warnings.warn(
-        f"{method}() follows a running aggregate or top, which emits a row for every update of a "
-        "key, so keys are counted more than once: add window(), session() or at_end() to the "
-        "first one",
-        stacklevel=stacklevel,
-    )
 
 
 def _no_such_step(stream: object, name: str, other_kind: type, remedy: str) -> AttributeError:

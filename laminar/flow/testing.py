@@ -65,7 +65,7 @@ class JobTester:
 
     @property
     def late_rows(self) -> int:
-        """The number of late rows so far."""
+        """The number of rows that ``late=`` has dropped or set aside so far."""
         return self._counts["late"]
 
     @property
@@ -106,10 +106,6 @@ class JobTester:
         self._now_us += elapsed_us
         self._poll(elapsed_us)
         self._poll(0)  # now every worker has seen the reports of the others
-        for number in range(len(self._plan.stages)):
-            for worker, cores in enumerate(self._cores):
-                if cores[number].should_release():
-                    self._deliver(worker, cores[number].release())
 
     def finish(self, source: Source | None = None) -> None:
         """End ``source``, or all sources. The end of all input closes every window."""
@@ -148,9 +144,7 @@ class JobTester:
         }
         self._watermarks: dict[str, dict[int, int]] = {link.name: {} for link in plan.links}
         restorers = [partial(self._restore, states, worker) for worker in range(workers)]
-        self._cores = [
-            restore_stages(plan, saved, restore, self._counts, reports) for restore in restorers
-        ]
+        self._cores = [restore_stages(plan, saved, restore, self._counts) for restore in restorers]
         self._readers = [
             (worker, SourceReader(plan, stage, saved, reports, worker, workers))
             for stage, worker in product(plan.sources, range(workers))

@@ -96,7 +96,7 @@ class ModelJob:
             if self._ttl is None
             else stream.key_by(*key).ttl(self._ttl / SECOND)
         )
-        return keyed, list(model.lifetimes(self._rows, self._time, self._ttl, self._lateness, *key))
+        return keyed, list(model.lifetimes(self._rows, self._time, self._ttl, *key))
 
     def _deduplicate(self, stream):
         # Tied rows with different values of v would reach the next operator from two workers.

@@ -20,12 +20,12 @@ def by_key(rows, *names):
     return groups.values()
 
 
-def lifetimes(rows, time, ttl, lateness, *key):
-    """The rows of each key, cut where the watermark has passed its TTL."""
+def lifetimes(rows, time, ttl, *key):
+    """The rows of each key, cut where more than its TTL lies between two."""
     for own in by_key(rows, *key):
         lifetime = []
         for row in own:
-            idle = floor_us(row[time]) - lateness - floor_us((lifetime or [row])[-1][time])
+            idle = floor_us(row[time]) - floor_us((lifetime or [row])[-1][time])
             if ttl is not None and idle > ttl:
                 yield lifetime
                 lifetime = []
@@ -95,7 +95,7 @@ def timers(rows, time, delays, period, ttl, watermark):
         emitted.append({"k": key, time: due, "v": 1, "id": -digest})
         return None if period is None else due + period
 
-    for own in lifetimes(rows, time, ttl, 0):
+    for own in lifetimes(rows, time, ttl):
         digest = due = None
         expiry = float("inf")
         for row in own:

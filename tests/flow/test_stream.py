@@ -26,7 +26,7 @@ def test_a_stream_can_be_used_again():
         (lambda: flow.batches(lambda start: iter([]), splits=0), "splits must be 1 or more"),
         (flow.batches(lambda start: iter([1])).planned, "does not use `start`"),
         (lambda: SOURCE.write("out/"), "str is not a sink"),
-        (lambda: TIMED.key_by("a").window(1, late="late/"), "late must be a Sink.*flow.parquet"),
+        (lambda: TIMED.key_by("a").window(1, late="late/"), "late must be .*drop.*flow.parquet"),
         (SOURCE.key_by, "at least one key column"),
         (lambda: SOURCE.key_by("a").window(10), "a window needs times"),
         (lambda: TIMED.key_by("a").window(), "pass a window length"),
@@ -61,6 +61,10 @@ def test_a_stream_can_be_used_again():
         (lambda: KEYED.join(KEYED, how="outer"), "'inner' or 'left'"),
         (lambda: KEYED.join(KEYED, within=1, late=SINK), "left_sink, right_sink"),
         (lambda: KEYED.join(KEYED, late=(SINK, None)), "has no late rows"),
+        (lambda: KEYED.join(KEYED, late="drop"), "has no late rows"),
+        (lambda: KEYED.join(KEYED, within=1, late=(SINK, SINK)), "two different sinks"),
+        (lambda: SOURCE.key_by("a").deduplicate(late="drop"), "has no late rows"),
+        (lambda: KEYED.ttl(1, late=SINK).deduplicate(late="drop"), "already has late="),
         (lambda: SOURCE.union(TIMED), "the same event-time column"),
         (lambda: flow.combine(SOURCE), "end each stream with .write"),
         (lambda: flow.combine(SOURCE.write(SINK), TIMED.write(SINK)), "the same sink"),
@@ -87,13 +91,26 @@ RUNNING = TIMED.key_by("a").aggregate(n="count")
         KEYED.join(RUNNING.key_by("a")),
     ],
 )
-def test_an_aggregate_of_updates_warns_at_the_line_that_builds_it(updates):
-    with pytest.warns(UserWarning, match="counted more than once") as caught:
-        updates.key_by("b").aggregate(total=("n", "sum"))
-    assert caught[0].filename == __file__
+def test_a_step_that_would_take_each_update_as_a_row_is_refused(updates):
+    keyed = updates.key_by("a")
+    for step in (
+        lambda: keyed.aggregate(total=("n", "sum")),
+        lambda: keyed.at_end().aggregate(least=("n", "min"), n=("n", "last")),
+        lambda: keyed.top(1, "n"),
+        keyed.deduplicate,
+    ):
+        with pytest.raises(ConfigError, match=r"each update of a key .* add window\(\)"):
+            step()
 
 
-def test_an_aggregate_that_updates_cannot_inflate_does_not_warn(recwarn):
+def test_the_last_update_of_a_key_is_its_total():
     final = RUNNING.key_by("a").at_end().aggregate(n=("n", "last"), most=("n", "max"))
-    final.key_by("n").aggregate(keys="count")
-    assert not recwarn
+    test = flow.JobTester(final.key_by("n", "most").aggregate(keys="count").write(SINK))
+    for keys in ([1, 2], [1, 2]):
+        test.send({"a": keys, "at": pa.array([0, 0], pa.timestamp("s"))})
+    test.finish()
+    assert test.output().to_pylist() == [{"n": 2, "most": 2, "keys": 2}]
+    with pytest.raises(ConfigError, match="each update"):
+        KEYED.aggregate(total=("n", "sum")).key_by("a").aggregate(most=("total", "max"))
+    with pytest.raises(ConfigError, match="the step by a does not keep"):
+        RUNNING.key_by("n").aggregate(a=("a", "last"))

@@ -45,6 +45,7 @@ def run(arguments: argparse.Namespace) -> int:
             node=read_config(arguments.node, environ=os.environ) if arguments.node else None,
             available_now=arguments.available_now,
             allow_duplicates=arguments.allow_duplicates,
+            allow_incomplete=arguments.allow_incomplete,
             **asdict(parsed_options(HostingOptions, arguments)),
         )
     except ConfigError:

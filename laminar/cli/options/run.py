@@ -63,6 +63,11 @@ def register(add: Adder) -> None:
         help="continue although the store is missing or older than the output; rows may repeat",
     )
     run.add_argument(
+        "--allow-incomplete",
+        action="store_true",
+        help="resume with a new aggregate or stateful step, which lacks the rows read before",
+    )
+    run.add_argument(
         "--admin",
         metavar="HOST:PORT",
         help="serve a dashboard and /metrics at this address (default: disabled)",

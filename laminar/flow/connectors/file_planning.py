@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from itertools import chain, islice
 from typing import Any
 
 from laminar.flow.connectors.known_paths import known_name
@@ -16,16 +17,19 @@ from laminar.flow.connectors.piece_reader import (
     recorded,
 )
 from laminar.flow.connectors.source_context import FIRST_RUN, Outputs
+from laminar.flow.connectors.time_index import HELD_BYTES_MAX, earliest_of_pieces
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import STREAM_LIMIT_BYTES
 from laminar.io.read.dataset import split_of, unify
 from laminar.io.read.discovery import WILDCARD, find_sources
+from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.inspection import check_report_path, inspect_all
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import runs_of
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import Kinds
 from laminar.state.snapshot import Json
+from laminar.storage.cloud.request_threads import all_results
 from laminar.support.redaction import without_secrets
 
 _log = logging.getLogger(__name__)
@@ -37,7 +41,7 @@ def plan_files(
     """Return the planned fields of ``Files``, and the facts that a resumed job compares."""
     kinds = Kinds(options.format)
     first, rules, outputs = FIRST_RUN.get()
-    has_one_reader = outputs.has_changes
+    time_columns = outputs.time_columns
     outputs = outputs if rules.since_0_4 else Outputs()
     table, texts = outputs.table, outputs.texts
     earlier = list(first) if rules.legacy and isinstance(first, Mapping) else []
@@ -58,10 +62,23 @@ def plan_files(
     pieces = tuple(runs_of(splits, len(splits) // LANES if rules.since_0_4 else 1))
     row_bytes = max(fact.row_bytes for fact in facts)
     planned = {"pieces": pieces, "schema": schema, "row_bytes": row_bytes}
-    planned["has_one_reader"] = has_one_reader
+    if time_columns and sum(split.size_bytes for split in splits) > HELD_BYTES_MAX:
+        earliest = chain.from_iterable(all_results(partial(_earliest, time_columns), facts))
+        planned["earliest"] = tuple(_minimum(islice(earliest, len(run))) for run in pieces)
     moved = {given: name for given in inputs if (name := known_name(given)) != given}
     seen = {_known_file(fact.source.name, moved): fact.fingerprint for fact in facts}
     return planned, seen | recorded(options, rules)
+
+
+def _earliest(columns: Sequence[str], facts: FileFacts) -> Sequence[int | None]:
+    """A lower bound on the event time in each piece of a file, if its statistics have one."""
+    return earliest_of_pieces(facts, columns) or [None] * len(facts.pieces)
+
+
+def _minimum(bounds: Iterable[int | None]) -> int | None:
+    given = list(bounds)
+    known = [bound for bound in given if bound is not None]
+    return min(known) if len(known) == len(given) else None
 
 
 def _known_file(name: str, moved: Mapping[str, str]) -> str:

@@ -1,7 +1,8 @@
 """Files as a source: Parquet, Arrow, CSV, JSON and tables, divided by row group.
 
 Invariant: pieces are totally ordered, by file and then by offset. Every worker reads its share in
-that order, so input that is sorted by time is read in time order.
+that order. In a job that uses event time, each item states a time that no unread row of the share
+precedes, so that no row is late.
 
 The readers are imported at their first use, so that ``flow.run`` can start the workers sooner.
 """
@@ -38,7 +39,8 @@ class Files(FixedSource):
     kind: str = "files"
     ordered: bool = True
     options: InputOptions = InputOptions()  # noqa: RUF009 - a value that never changes
-    has_one_reader: bool = field(default=False, repr=False)
+    earliest: tuple[int | None, ...] = field(default=(), repr=False)
+    """For each piece, the lower bound on its event times that the statistics have."""
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
@@ -63,21 +65,12 @@ class Files(FixedSource):
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`.Source`. A position is a piece and a row offset in it."""
+        from laminar.flow.connectors.file_share import FileShare
         from laminar.flow.connectors.piece_reader import PieceReader
 
         reader = PieceReader(self.schema, self.columns, self.row_bytes, self.options)
-        lanes = len(self.splits())
-        for number, piece in enumerate(self.pieces):
-            lane = str(number % lanes)
-            if lane not in positions:
-                continue
-            begun, rows = positions[lane] or (0, 0)
-            if number < begun:
-                continue
-            done = rows if number == begun else 0
-            for batch in reader.read(piece, done):
-                done += batch.num_rows
-                yield lane, [number, done], batch
+        share = FileShare(reader, self.pieces, len(self.splits()), positions)
+        return share.items(self.earliest)
 
 
 @checks_arguments(inputs="pass each path as an argument; yield a frame to flow.batches")

@@ -47,7 +47,9 @@ class Outputs(NamedTuple):
     order: Literal["direct", "indirect"] | None = None
     """Set if ``first`` or ``last`` takes the rows by arrival; indirect after a stateful step."""
     has_changes: bool = False
-    """Whether a keyed sink depends on the order of arrival, so that one worker reads all files."""
+    """Whether the order of the files can affect a result, so that one worker reads them all."""
+    time_columns: tuple[str, ...] = ()
+    """See :attr:`.EventTimes.columns`."""
     excluded: dict[str, list[str]] | None = None
     """By watched folder, the subfolders that any run has written to. Planning adds to it."""
 
@@ -109,7 +111,7 @@ class SourceContext:
     restored: Mapping[str, Json]
     """The entries of all its splits in the restored checkpoint, including other workers'."""
     event_times: EventTimes | None = None
-    """Given to a watched folder whose watermarks an operator uses."""
+    """Given to a file source whose watermarks an operator uses."""
 
     @property
     def prefix(self) -> str:

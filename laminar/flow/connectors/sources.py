@@ -41,19 +41,18 @@ class Backlog(NamedTuple):
 
 
 class FolderItem(Backlog):
-    """An item of a watched folder, which also says how far the watermark may advance."""
+    """An item of a file source, which also says how far the watermark may advance."""
 
     unread_from: int
     """No unread row of the listing is earlier than this; the end of time if there is none."""
-    file: str
     listed_us: int
     """After the last row of a listing: the wall-clock time at which that listing began."""
 
     @classmethod
-    def of(cls, item: Item, unread_from: int, *, file: str = "", listed_us: int = 0) -> FolderItem:
+    def of(cls, item: Item, unread_from: int, *, listed_us: int = 0) -> FolderItem:
         """``item`` with these attributes."""
         made = cls(*item)
-        made.unread_from, made.file, made.listed_us = unread_from, file, listed_us
+        made.unread_from, made.listed_us = unread_from, listed_us
         return made
 
 
@@ -73,7 +72,8 @@ class Source(Protocol):
     def ordered(self) -> bool:
         """Whether a worker reads its splits sequentially, in time order.
 
-        Otherwise the watermark is the minimum over the splits.
+        Otherwise the watermark is the minimum over the splits. If a step depends on the order of
+        rows, one worker reads all splits of an ordered source.
         """
 
     def planned(self) -> tuple[Source, Json]:
@@ -125,19 +125,18 @@ class AcknowledgingSource(Protocol):
 
 
 class FixedSource:
-    """Marks a source whose input must not change between runs, so that its end is final."""
+    """Marks a source whose input must not change between runs, so that its end is final.
+
+    Like a :class:`WatchedSource`, it bounds the event times of its unread rows.
+    """
 
     __slots__ = ()
-    has_one_reader: bool
-    """Whether one worker reads all splits, to keep the order of the files."""
 
 
 class WatchedSource:
     """Marks a source that yields a :class:`FolderItem` when it is given :class:`EventTimes`."""
 
     __slots__ = ()
-    has_one_reader: bool
-    """Whether one worker reads all splits, to keep the order of files or of a table's commits."""
 
 
 class EventTimes(NamedTuple):

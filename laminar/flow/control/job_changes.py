@@ -1,7 +1,7 @@
 """The changes with which a job may resume. Pure.
 
-Invariant: a step that the job keeps continues with its own state, and every step that starts empty
-or loses its state is named in a note.
+Invariant: a step that the job keeps continues with its own state, and no result lacks the rows
+that the job read earlier, unless the user allows it. Every added or removed step gets a note.
 """
 
 from __future__ import annotations
@@ -15,15 +15,17 @@ from laminar.checkpoint.records import Checkpoint
 from laminar.flow.control.step_graph import Graph, Key, Node, descendants
 from laminar.flow.control.step_matching import Matches, Refusal
 from laminar.flow.execution_plan import Plan, Stage
-from laminar.flow.operators.time_order import HELD
-from laminar.flow.runtime.source_positions import SavedPositions
+from laminar.flow.runtime.source_positions import SavedPositions, positions_of
 from laminar.flow.steps import Join, Whole
+
+ALLOW_INCOMPLETE_OPTION: Final = "allow_incomplete=True (--allow-incomplete)"
 
 REVERT: Final = "Revert the change"
 TWO_RUNS: Final = f"{REVERT}, remove the old in one run and add the new in the next"
 NEW_NAME: Final = (
     f"{REVERT}. To replace it with a step that starts empty, resume once with a name= for it and "
-    "for the stateful steps after it, and then give them other names"
+    "for the stateful steps after it, and then give them other names and run with "
+    f"{ALLOW_INCOMPLETE_OPTION}"
 )
 
 _STARTS: Final = {
@@ -97,13 +99,44 @@ def check_checkpoint(checkpoint: Checkpoint, before: Graph, now: Graph, plan: Pl
             continue
         in_flight = any(has_rows(in_flight_into(link.name)) for link in stage.inputs)
         expires = getattr(stage.operator, "ttl", None)  # rows are in flight only without event time
-        if in_flight and (node.columns != old[node.key].columns or stage.order or expires):
+        if in_flight and (node.columns != old[node.key].columns or expires):
             raise Refusal(
                 f"the checkpoint has rows on their way to {old[node.key]}, which lack what it "
                 f"needs now. {REVERT} until the job has caught up with its input"
             )
-        if stage.order is None and has_rows(f"{stage.name}-{HELD}"):
-            raise Refusal(f"{node} has rows that wait for event time, which it has lost. {REVERT}")
+
+
+def check_complete(checkpoint: Checkpoint, before: Graph, now: Graph, plan: Plan) -> None:
+    """Refuse a new aggregate or stateful step that has missed rows. The steps have final names."""
+    remedies = f"To count only the rows from now on, run once with {ALLOW_INCOMPLETE_OPTION}"
+    old = {node.key: node for node in before}
+    begun = {
+        ("source", source.name)
+        for source in plan.sources
+        if any(at is not None for at in positions_of(source, checkpoint.positions).values())
+    }
+    behind = {key for node, below in descendants(now) if node.key in begun for key in below}
+    for node in now:
+        if node.key[0] != "stage" or node.what["op"] == "upsert":
+            continue
+        if node.key not in old:
+            if node.key in behind:
+                raise Refusal(
+                    f"{node} is new, and would lack the rows that the job has read. {remedies}. To "
+                    "include all rows, give it a flow.read() of its own"
+                )
+            continue
+        added = [name for name in node.columns if name not in old[node.key].columns]
+        states = (parts for name, parts in checkpoint.state.items() if _is_state_of(name, node))
+        if added and any(any(parts.values()) for parts in states):
+            raise Refusal(
+                f"in {node}, {_list(added)} new, and would lack the rows that are already in the "
+                f"state. {remedies}. To include all rows, compute it from a flow.read() of its own"
+            )
+
+
+def _is_state_of(name: str, stage: Node) -> bool:
+    return name.startswith(f"{stage.key[1]}-")
 
 
 def _check_columns(old: Node, new: Node) -> Iterator[str]:

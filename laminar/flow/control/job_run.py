@@ -41,6 +41,7 @@ class JobRun:
     on_progress: Callable[[Progress], None] | None
     on_event: Callable[[str], None] | None
     allow_duplicates: bool
+    allow_incomplete: bool
 
     def __post_init__(self) -> None:
         self._available_now = not self.settings.finishes
@@ -83,6 +84,7 @@ class JobRun:
                 history=history,
                 workers=self.local_workers,
                 allow_duplicates=self.allow_duplicates,
+                allow_incomplete=self.allow_incomplete,
             )
         except EmptySourcesError:
             if not self._available_now:

@@ -50,6 +50,7 @@ def run(
     encryption: JobEncryption = True,
     available_now: bool = False,
     allow_duplicates: bool = False,
+    allow_incomplete: bool = False,
 ) -> flow.Progress | None:
     """Run ``job`` until its input ends, with worker processes on this machine, or on a cluster.
 
@@ -68,6 +69,9 @@ def run(
     A job refuses an output that has rows which ``store`` has no record of, as after the store was
     lost or restored from a backup. With ``allow_duplicates`` it continues from what the store has,
     and may write those rows again.
+
+    A resumed job also refuses a new aggregate or stateful step that would lack the rows read
+    before. With ``allow_incomplete``, that step starts with the rows from now on.
 
     With a ``node`` that can :meth:`~laminar.Node.lead`, the same call on other nodes stands by and
     takes over if this one dies.
@@ -115,6 +119,7 @@ def run(
             on_progress=on_progress,
             on_event=on_event,
             allow_duplicates=allow_duplicates,
+            allow_incomplete=allow_incomplete,
         )
         if node is not None and isinstance(host, LocalHost):
             return job_run.run_in_turn(host, node)

@@ -22,11 +22,13 @@ from laminar.state.snapshot import Json
 from laminar.storage.store import Store
 from laminar.support.format_versions import check_version
 
-FORMAT: Final = 8
+FORMAT: Final = 9
 """Since format 5, the positions of a watched folder may name objects in the store. Since format 6,
 they list the files of a table that were read beyond its cursor. Since format 7, they say since when
 a file or table is missing, a Delta cursor has a checksum, and sinks have receipts among them. Since
-format 8, they have several earlier versions of a file, and a path may have another one's name."""
+format 8, they have several earlier versions of a file, and a path may have another one's name.
+Since format 9, held rows wait for their own timestamp, and state has the versions of deleted
+keys."""
 COMMIT_ORDER_FORMAT: Final = 5
 """From this format on, each checkpoint has a log record of its own."""
 

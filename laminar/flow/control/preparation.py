@@ -20,7 +20,7 @@ from laminar.flow.connectors.known_paths import KnownPaths, using
 from laminar.flow.connectors.output_check import JobCheck
 from laminar.flow.connectors.source_context import Outputs, as_first_run, sources_prefix
 from laminar.flow.connectors.sources import START_OVER, ResumableSource
-from laminar.flow.control.job_changes import check_changes, check_checkpoint
+from laminar.flow.control.job_changes import check_changes, check_checkpoint, check_complete
 from laminar.flow.control.job_identity import identity_of
 from laminar.flow.control.plan_record import (
     COMMIT_ORDER_FORMAT,
@@ -37,6 +37,7 @@ from laminar.flow.control.step_graph import Graph, graph_of
 from laminar.flow.control.step_matching import Refusal, match_steps
 from laminar.flow.control.traits import target_of
 from laminar.flow.execution_plan import Branch, Plan, make_plan
+from laminar.flow.staging.sink import StagedSink
 from laminar.flow.stream import Job
 from laminar.io.commit.tables import load_table
 from laminar.io.read.plan import without_inode
@@ -66,6 +67,7 @@ def prepared(
     history: History = History(),  # noqa: B008 - a value that never changes
     workers: int = 1,
     allow_duplicates: bool = False,
+    allow_incomplete: bool = False,
 ) -> Plan:
     """The plan of ``job``, whose steps have the names that they have in the checkpoint ``at``.
 
@@ -81,7 +83,9 @@ def prepared(
         plan, graph = _plan_of(job, record)
         plan.available_now = available_now
         plan.is_committed = at is not None and is_committed(store, name, at)
-        match = _match(plan, graph, record, name, at) if record else _Match([], graph, 0, [])
+        match = _Match([], graph, 0, [])
+        if record is not None:
+            match = _match(plan, graph, record, name, at, allow_incomplete=allow_incomplete)
         outputs = {
             source: reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
             for source, reached in outputs_by_source(plan, open_table).items()
@@ -155,7 +159,13 @@ def _plan_of(job: Job, record: PlanRecord | None) -> tuple[Plan, Graph]:
 
 
 def _match(
-    plan: Plan, graph: Graph, record: PlanRecord, name: str, at: Checkpoint | None
+    plan: Plan,
+    graph: Graph,
+    record: PlanRecord,
+    name: str,
+    at: Checkpoint | None,
+    *,
+    allow_incomplete: bool = True,
 ) -> _Match:
     """Give the steps of ``plan``, which ``graph`` describes, their names in the checkpoint."""
     before = record.graph_at(None if at is None else at.id, plan, name)
@@ -167,6 +177,8 @@ def _match(
         graph = graph_of(plan)
         if at is not None:
             check_checkpoint(at, before, graph, plan)
+        if at is not None and not allow_incomplete:
+            check_complete(at, before, graph, plan)
     except Refusal as refusal:
         raise ConfigError(
             f"the job {name!r} changed since its checkpoint: {refusal}, or {START_OVER}"
@@ -242,8 +254,11 @@ def _redacted(facts: Json) -> Json:
 def _with_planned_sink(branch: Branch, check: JobCheck, resuming: bool) -> Branch:
     if branch.sink is None:
         return branch
-    with check.planning(branch.name, branch.sink):
-        return replace(branch, sink=branch.sink.planned(resuming=resuming))
+    sink = branch.sink
+    if isinstance(sink, StagedSink) and branch.version is not None:
+        sink = sink.with_version(branch.version)
+    with check.planning(branch.name, sink):
+        return replace(branch, sink=sink.planned(resuming=resuming))
 
 
 def _compare_inputs(before: Json, now: Json) -> None:

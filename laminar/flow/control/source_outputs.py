@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import Literal
 
 import pyarrow as pa
 
@@ -14,7 +13,7 @@ from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.table_sink import TableSink
 from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
-from laminar.flow.operators.aggregates import Aggregates
+from laminar.flow.runtime.folder_clock import event_times_of, folder_branches
 from laminar.flow.staging.delta_sink import KeyedDeltaSink
 from laminar.flow.staging.sink import StagedSink
 from laminar.flow.steps import Filter, Map, Upsert
@@ -36,7 +35,8 @@ def outputs_by_source(
         is_only_output = len(direct) == len(source.outputs) == 1
         only_columns = columns.get(direct[0]) if is_only_output else None
         stages = _downstream(plan, source)
-        has_changes = _has_changes(source, stages)
+        times = event_times_of(folder_branches(plan, source))
+        needs_order = any(stage.follows_source for stage in plan.consumers(source).values())
         places, plain_folders = [], []
         for stage in stages:
             for branch in (*stage.outputs, *stage.late.values()):
@@ -50,8 +50,9 @@ def outputs_by_source(
             places=tuple(places),
             plain_folders=tuple(plain_folders),
             is_filtered=_is_filtered(source, stages),
-            order=_order(source, stages) or ("direct" if has_changes else None),
-            has_changes=has_changes,
+            order="direct" if needs_order else None,
+            has_changes=plan.has_one_reader(source),
+            time_columns=times.columns if times else (),
         )
     return outputs
 
@@ -112,33 +113,3 @@ def _places(branch: Branch, table: Table | None) -> list[str]:
         return [sink.path]
     folders = [table.folder.removesuffix("/data")] if table else []
     return [str(sink.writing.table), *folders]
-
-
-def _has_changes(source: SourceStage, stages: list[Stage]) -> bool:
-    """Whether rows without event time reach a keyed sink, other than as plain totals."""
-    times = {branch.name: branch.event_time for branch in source.outputs}
-    untimed = {name for name, time in times.items() if time is None or time.processing}
-    for stage in stages:
-        if any(link.name in untimed for link in stage.inputs):
-            if isinstance(stage.reduction, Upsert):
-                return True
-            if not isinstance(stage.reduction, Aggregates) or stage.reduction.is_ordered:
-                untimed.update(stage.output_links)
-    return False
-
-
-def _order(source: SourceStage, stages: list[Stage]) -> Literal["direct", "indirect"] | None:
-    """See :attr:`.Outputs.order`."""
-    links = {branch.name for branch in source.outputs}
-    times = {branch.name: branch.event_time for branch in source.outputs}
-    by_clock = {name for name, time in times.items() if time and time.processing}
-    are_direct = []
-    for stage in stages:
-        reduction, inputs = stage.reduction, {link.name for link in stage.inputs}
-        if not (isinstance(reduction, Aggregates) and reduction.is_ordered):
-            continue
-        if reduction.time is None or inputs & by_clock:
-            are_direct.append(bool(inputs & links))
-    if not are_direct:
-        return None
-    return "direct" if all(are_direct) else "indirect"

@@ -53,6 +53,8 @@ class Aggregates:
     """The column that orders rows for ``first`` and ``last``; None for arrival order."""
     distinct_states: tuple[int, ...] = ()
     """The number of each distinct count's state, if that is not its position."""
+    needs_time: bool = False
+    """Whether a null in ``time`` is an error. In a window, such a row is late instead."""
 
     @property
     def is_ordered(self) -> bool:
@@ -96,6 +98,11 @@ class Aggregates:
         Raises :class:`~laminar.errors.InputError` when a sum overflows or a function does not
         support the type of its column.
         """
+        if self.needs_time and column(batch, str(self.time)).null_count:
+            raise InputError(
+                f"first and last order their rows by the timestamps in {self.time!r}, which has a "
+                "null: fill or filter such rows before event_time()"
+            )
         return self._reduce(batch, partials=False)
 
     def combine(self, partials: pa.RecordBatch) -> pa.RecordBatch:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.flow.operators.evolution import EvolvingState
-from laminar.flow.operators.grouping import Ints, plain, where
+from laminar.flow.operators.grouping import Flags, Ints, plain, where
 from laminar.flow.operators.held_rows import HeldRows
 from laminar.flow.operators.row_buffer import RowBuffer
 from laminar.flow.operators.times import (
@@ -23,6 +24,16 @@ from laminar.flow.operators.times import (
 from laminar.state.keyed_state import KeyedState
 
 Batches: TypeAlias = Iterable[pa.RecordBatch]
+
+
+class LateRows(NamedTuple):
+    """Input rows that an operator cannot use."""
+
+    rows: pa.RecordBatch
+    earliest: int | None
+    """None if a row has no finite timestamp."""
+    behind_us: int
+    """With a watermark that is lower by this much, the earliest row would be on time."""
 
 
 class States(Protocol):
@@ -43,8 +54,8 @@ class Operator(ABC):
 
     def __init__(self, watermark: int) -> None:
         self.watermark = watermark
-        self.late: list[pa.RecordBatch] = []
-        """Input rows that were dropped as late; the caller drains this."""
+        self.late: list[LateRows] = []
+        """The caller drains this."""
 
     def output_at(self, watermark: int) -> int:
         """A lower bound on the event time of the output after ``watermark``.
@@ -58,11 +69,6 @@ class Operator(ABC):
         """A lower bound on the event time of future output."""
         return max(BEGIN_OF_TIME, self.output_at(self.watermark))
 
-    @property
-    def emitted_to(self) -> int:
-        """The event time up to which output is complete, if the input is in order."""
-        return self.output_watermark
-
     @abstractmethod
     def process(self, side: int, batch: pa.RecordBatch) -> Batches:
         """Process rows of the input ``side``; returns the rows to emit.
@@ -73,6 +79,10 @@ class Operator(ABC):
     def process_at(self, batch: pa.RecordBatch, watermarks: Ints) -> Batches:
         """Process rows in event-time order, each as if at its own, ascending watermark."""
         return self.process(0, batch)
+
+    def judge_late(self, batch: pa.RecordBatch) -> tuple[Flags, Flags]:
+        """Of rows behind the watermark: which are still in order, and which have no effect."""
+        return np.zeros(len(batch), np.bool_), np.zeros(len(batch), np.bool_)
 
     @abstractmethod
     def fire(self) -> Batches:
@@ -86,8 +96,21 @@ class Operator(ABC):
         times = times_of(batch, time)
         keep = (times >= max(limit, -FINITE_US)) & (times < FINITE_US)
         if not keep.all():
-            self.late.append(where(batch, ~keep))
+            self._report_late(where(batch, ~keep), times[~keep])
         return where(batch, keep)
+
+    def _report_late(self, rows: pa.RecordBatch, times: Ints) -> None:
+        if not rows.num_rows:
+            return
+        earliest = int(times.min())
+        if earliest < -FINITE_US or times.max() >= FINITE_US:
+            self.late.append(LateRows(rows, None, 0))
+        else:
+            self.late.append(LateRows(rows, earliest, self.watermark - self._deadline(earliest)))
+
+    def _deadline(self, time: int) -> int:
+        """The last watermark at which a row of ``time`` is not late."""
+        return time
 
 
 def rows_before(state: KeyedState, time: str, limit: int) -> pa.RecordBatch:

@@ -82,17 +82,17 @@ class EvolvingState(KeyedState):
         """All rows, in small batches."""
         return (plain(self._rows(slots)) for _, slots in self._table.live_blocks() if len(slots))
 
-    def add(self, keys: pa.RecordBatch) -> Ints:
-        """Add the missing ones of these distinct keys to a set; returns their rows."""
-        if not keys.num_rows:
+    def add(self, rows: pa.RecordBatch) -> Ints:
+        """Add those of these rows whose distinct keys are missing; returns their positions."""
+        if not rows.num_rows:
             return np.zeros(0, np.int64)
-        self.expect(keys.schema)
-        columns = self._columns(keys, len(self.by))
-        hashes, slots = self._find(columns)
+        self.expect(rows.schema)
+        columns, count = self._columns(rows, len(self.schema)), len(self.by)
+        hashes, slots = self._find(columns[:count])
         absent = np.flatnonzero(slots < 0)
         if len(absent):
-            new_keys = [gather(column, absent) for column in columns]
-            self._table.set(self._add(hashes[absent], new_keys), [])
+            new = [gather(column, absent) for column in columns]
+            self._table.set(self._add(hashes[absent], new[:count]), new[count:])
         return absent
 
     def clear(self) -> None:

@@ -41,11 +41,15 @@ class Expiry:
         self._is_new = len(reducer.state) > 0 and not len(latest)
         """Whether the TTL was added to a job that has keys, whose time to live starts now."""
 
-    def ends(self, keys: pa.RecordBatch) -> Ints:
-        """The last watermark at which the state of each key is alive."""
+    def latest(self, keys: pa.RecordBatch) -> Ints:
+        """The time of each key's latest row; the end of time if it is unknown."""
         if not len(self._latest):
             return np.full(keys.num_rows, END_OF_TIME)
-        return shifted(integers(self._latest.get(keys)[LATEST], END_OF_TIME), self._ttl.length_us)
+        return integers(self._latest.get(keys)[LATEST], END_OF_TIME)
+
+    def ends(self, keys: pa.RecordBatch) -> Ints:
+        """The last watermark at which the state of each key is alive."""
+        return shifted(self.latest(keys), self._ttl.length_us)
 
     def refresh(
         self, batch: pa.RecordBatch, groups: Groups, watermarks: Ints, *, exact: bool

@@ -19,7 +19,7 @@ from laminar.flow.operators.grouping import (
     where,
 )
 from laminar.flow.operators.reducers import DeduplicateReducer, reducer_of
-from laminar.flow.operators.times import END_OF_TIME
+from laminar.flow.operators.times import END_OF_TIME, times_of
 from laminar.flow.steps import Fold
 from laminar.partition.gather import gather_rows
 
@@ -30,6 +30,7 @@ class Running(Operator):
     def __init__(self, fold: Fold, watermark: int, states: States) -> None:
         super().__init__(watermark)
         self._reducer = reducer_of(fold, states)
+        self._time = fold.time
         self._expiry: Expiry | None = None
         if fold.ttl is not None:
             self._expiry = Expiry(fold.ttl, states.keyed("ttl", fold.by), self._reducer)
@@ -41,6 +42,17 @@ class Running(Operator):
     def process_at(self, batch: pa.RecordBatch, watermarks: Ints) -> Batches:
         """See :class:`Operator`."""
         return joined(self._process_between_expiries(batch, watermarks))
+
+    def judge_late(self, batch: pa.RecordBatch) -> tuple[Flags, Flags]:
+        """See :class:`Operator`. A repeated row often has its old timestamp, and does no harm."""
+        if not isinstance(self._reducer, DeduplicateReducer) or self._time is None:
+            return super().judge_late(batch)
+        times, first = times_of(batch, self._time), self._reducer.first_times(batch)
+        if self._expiry is None:
+            return first == END_OF_TIME, first <= times
+        # An unknown key may have expired, and a later row would have extended the key's life.
+        is_repeated = (first <= times) & (times <= self._expiry.latest(batch))
+        return np.zeros(len(batch), np.bool_), is_repeated
 
     def fire(self) -> Batches:
         """See :class:`Operator`."""

@@ -31,18 +31,21 @@ from laminar.flow.operators.grouping import (
     Ints,
     column,
     group,
+    integers,
     plain,
     run_starts,
     where,
     with_column,
 )
 from laminar.flow.operators.ranking import Ranking
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, times_of, timestamps
 from laminar.flow.steps import Custom, Deduplicate, Fold
 from laminar.partition.gather import array_of, gather_rows, valid_rows
 from laminar.partition.partitioner import column_index
 from laminar.state.keyed_state import KeyedState, kept_values
 
 VALUE: Final = "#value"
+FIRST_AT: Final = "#first"
 
 Selection: TypeAlias = Callable[[KeyedState], pa.RecordBatch]
 """Selects rows of a non-empty state by their key columns."""
@@ -219,7 +222,15 @@ class TopReducer(Reducer):
 
 
 class DeduplicateReducer(Reducer):
-    """Keeps only the keys."""
+    """Keeps the keys and, if the column ``time`` orders the rows, the time of each first row."""
+
+    def __init__(self, state: EvolvingState, time: str | None) -> None:
+        super().__init__(state)
+        self._time = time
+        if time is None:
+            state.drop_except(())
+        elif len(state.schema):
+            state.widen(pa.schema({FIRST_AT: pa.timestamp("us")}))
 
     def update(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """See :class:`Reducer`."""
@@ -227,7 +238,17 @@ class DeduplicateReducer(Reducer):
 
     def first_rows(self, batch: pa.RecordBatch, groups: Groups | None = None) -> Flags:
         """Add rows, of which ``groups`` may be known; returns which of them have a new key."""
-        return _insert_new(self.state, batch.select(self.state.by), groups)
+        rows = batch.select(self.state.by)
+        if self._time is not None:
+            rows = rows.append_column(FIRST_AT, timestamps(times_of(batch, self._time)))
+        return _insert_new(self.state, rows, groups)
+
+    def first_times(self, batch: pa.RecordBatch) -> Ints:
+        """The time of each key's first row: the end of time if none, its start if not recorded."""
+        if not len(self.state):
+            return np.full(len(batch), END_OF_TIME)
+        stored = integers(self.state.get(batch)[FIRST_AT], BEGIN_OF_TIME)
+        return np.where(self.state.contains(batch), stored, END_OF_TIME)
 
 
 def reducer_of(fold: Fold, states: States) -> Reducer:
@@ -241,7 +262,7 @@ def reducer_of(fold: Fold, states: States) -> Reducer:
     if isinstance(reduction, Ranking):
         return TopReducer(reduction, state)
     if isinstance(reduction, Deduplicate):
-        return DeduplicateReducer(state)
+        return DeduplicateReducer(state, fold.time if fold.sorts_rows else None)
     raise TypeError(f"{reduction} keeps no state")
 
 

@@ -58,6 +58,12 @@ class Instants(NamedTuple):
         return self.micros + (self.nanos > 0)
 
 
+def has_times(batch: pa.RecordBatch, name: str) -> bool:
+    """Whether ``batch`` has the timestamp column ``name``."""
+    index = batch.schema.get_field_index(name)
+    return index >= 0 and pa.types.is_timestamp(batch.schema.field(index).type)
+
+
 def times_of(batch: pa.RecordBatch, name: str) -> Ints:
     """A timestamp column in microseconds, rounded down; null is :data:`BEGIN_OF_TIME`."""
     times = column(batch, name)

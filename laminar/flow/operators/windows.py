@@ -1,8 +1,8 @@
 """Tumbling and hopping windows.
 
 Time is divided into numbered panes of ``every``. Window ``w`` consists of ``length / every`` panes
-from pane ``w`` on, and closes when the watermark reaches its end. A row is late when all of its
-windows are closed.
+from pane ``w`` on, and closes when the watermark reaches its end. A row that has missed a window
+fails the job. With ``late=``, it counts in its open windows, and is late if it has none.
 """
 
 from __future__ import annotations
@@ -145,6 +145,7 @@ class Windows(Operator):
         self._combined = fold.combined
         self._time = WINDOW if fold.combined else window.column
         self._fired_to = BEGIN_OF_TIME
+        self._needs_all_windows = fold.late == (None,)
         if isinstance(self._reducer, AggregateReducer) and self._grid.panes == 1:
             # Before a change of the job, this step may have been an AggregateWindows.
             self._partials = states.held("partials-log", WINDOW)
@@ -157,7 +158,8 @@ class Windows(Operator):
 
     def process(self, side: int, batch: pa.RecordBatch) -> Batches:
         """See :class:`Operator`."""
-        batch = self._on_time(batch, self._time, self.output_watermark)
+        skip = self._grid.panes - 1 if self._needs_all_windows else 0
+        batch = self._on_time(batch, self._time, self._grid.first_open(self.watermark, skip))
         self._add(batch if self._combined else self._grid.label(batch))
         return ()
 
@@ -167,6 +169,9 @@ class Windows(Operator):
         if limit > self._fired_to:
             self._fired_to = limit
             yield from bounded(self._close(limit))
+
+    def _deadline(self, time: int) -> int:
+        return int(self._grid.start(self._grid.pane(np.array([time])) + 1)[0]) - 1
 
     def _add(self, batch: pa.RecordBatch) -> None:
         self._reducer.update(batch)

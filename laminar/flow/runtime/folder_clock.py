@@ -1,4 +1,4 @@
-"""The watermark of a worker's share of a watched folder or table. Pure.
+"""The watermark of a worker's share of files: a fixed set, a watched folder or a table. Pure.
 
 Invariant: the watermark passes no row that was listed and is still unread, so the order in which
 files are read makes no row late.
@@ -12,10 +12,10 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.flow.connectors.sources import EventTimes, FolderItem, WatchedSource
+from laminar.flow.connectors.sources import EventTimes, FixedSource, FolderItem, WatchedSource
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.row_functions import Evaluation
-from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, earliest_of, later
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, earliest_of
 from laminar.flow.runtime.watermarks import Clock, Phase, Report
 from laminar.flow.steps import Map
 
@@ -24,8 +24,8 @@ SHARE: Final = ""
 
 
 def folder_branches(plan: Plan, stage: SourceStage) -> list[Branch]:
-    """The outputs of a watched folder whose event-time watermarks an operator uses."""
-    if not isinstance(stage.source, WatchedSource):
+    """The outputs of a file source whose event-time watermarks an operator uses."""
+    if not isinstance(stage.source, FixedSource | WatchedSource):
         return []
     groups = plan.time_groups()
     return [
@@ -53,42 +53,27 @@ def event_times_of(branches: Collection[Branch]) -> EventTimes | None:
 
 
 class FolderClock(Clock):
-    """Holds the watermark behind the backlog, and lets each file count as a split of its own."""
+    """Holds the watermark behind the backlog."""
 
     _unread_from = BEGIN_OF_TIME
-    _file = ""
-    _file_watermark = BEGIN_OF_TIME
     _now_us = _listed_us = 0
     _proposed: tuple[int, int] | None = None
     """The watermark that this idle worker would follow, and the wall-clock time since when."""
-    _is_caught_up = _follows_peers = False
 
     def observe(self, item: object, now_us: int) -> None:
         """Record the result of a poll, before :meth:`see` gets its rows."""
         self._now_us = now_us
         if isinstance(item, FolderItem):
             self._unread_from, self._listed_us = item.unread_from, item.listed_us
-            if item.file != self._file:
-                self._file, self._file_watermark = item.file, self.watermark
 
     def tick(self, elapsed_us: int, waiting: Collection[str]) -> None:
         """See :class:`.Clock`."""
         super().tick(elapsed_us, self.splits if self._has_backlog else ())
 
-    def latest(self, split: str) -> int:
-        """The latest timestamp in the current file, so that files are merged by event time."""
-        return later(self._file_watermark, self.time.lateness_us)
-
-    def catch_up(self, started_us: int) -> None:
-        """See :class:`.Clock`."""
-        super().catch_up(started_us)
-        self._is_caught_up = True
-
     def advance(self, same: Collection[Report], others: Collection[Report]) -> None:
         """See :class:`.Clock`. All workers of a scheduled run end at the latest row of any."""
         if self._is_caught_up and same:
             reading = [peer.watermark for peer in same if peer.phase == Phase.READING]
-            self._follows_peers = bool(reading)
             reached = min(reading) if reading else max(peer.highest for peer in same)
             self._raise_split(SHARE, reached)
         super().advance(same, others)
@@ -96,9 +81,7 @@ class FolderClock(Clock):
     def report(self) -> Report:
         """See :class:`.Clock`. Other sources wait for a backlog, however slowly it advances."""
         report = super().report()
-        if self._has_backlog:
-            return report._replace(advancing=True, quiet=False)
-        return report._replace(quiet=False) if self._follows_peers else report
+        return report._replace(advancing=True) if self._has_backlog else report
 
     def warn_if_held(self, peers: Collection[Report]) -> None:
         """See :class:`.Clock`."""
@@ -108,10 +91,6 @@ class FolderClock(Clock):
     @property
     def _has_backlog(self) -> bool:
         return self._unread_from < END_OF_TIME
-
-    def _raise_split(self, split: str, watermark: int) -> None:
-        super()._raise_split(split, watermark)
-        self._file_watermark = max(self._file_watermark, watermark)
 
     def _active(self) -> dict[str, int]:
         if not self._has_backlog:

@@ -77,7 +77,7 @@ class Runtime:
                 await stack.enter_async_context(progress)
             restore = partial(self._restore, epoch)
             cores = await anyio.to_thread.run_sync(
-                restore_stages, plan, saved, restore, self.counts, reports
+                restore_stages, plan, saved, restore, self.counts
             )
             self._keep_states(cores)
             runs = [StageRun(core, epoch, links, self.counts) for core in cores]
@@ -86,7 +86,6 @@ class Runtime:
             await anyio.to_thread.run_sync(abandon_uncommitted, epoch, sinks)
             async with anyio.create_task_group() as tasks:
                 for run in runs:
-                    tasks.start_soon(run.release_stalled_rows)
                     for staged in run.staged:
                         tasks.start_soon(staged.commit_backlog)
                     for number in range(len(run.stage.inputs)):

@@ -41,8 +41,6 @@ class _Group:
         batch = item[2]
         if self.size_bytes + size_bytes > BATCH_BYTES_MAX:
             return False
-        if getattr(item, "file", None) != getattr(self.last, "file", None):
-            return False
         return batch.schema == self.last[2].schema and self.rows + batch.num_rows <= ROWS_MAX
 
     def add(self, item: Item, size_bytes: int) -> None:
@@ -57,7 +55,7 @@ class _Group:
         last = self.last
         item = last[0], last[1], concat(self.batches)
         if isinstance(last, FolderItem):
-            return FolderItem.of(item, last.unread_from, file=last.file, listed_us=last.listed_us)
+            return FolderItem.of(item, last.unread_from, listed_us=last.listed_us)
         return Backlog(*item) if isinstance(last, Backlog) else item
 
 

@@ -7,7 +7,7 @@ over the workers is exactly what the receiving operator had acted on.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
@@ -83,15 +83,6 @@ class SavedPositions:
     def splits(self, source: SourceStage) -> dict[str, Json]:
         """The entries of a source, by split."""
         return _split_entries(source, self._saved)
-
-    def farthest(self, links: Collection[str]) -> int:
-        """The highest watermark of the splits of these source links that have not ended."""
-        watermarks = []
-        for source in self._plan.sources:
-            fields = [time_field(branch) for branch in source.outputs if branch.name in links]
-            for entry in self.splits(source).values():
-                watermarks += [entry.get(field, BEGIN_OF_TIME) for field in fields]
-        return max((time for time in watermarks if time < END_OF_TIME), default=BEGIN_OF_TIME)
 
     def too_far(self, branch: Branch, watermark: int) -> bool:
         """Whether a saved watermark is beyond a bound that did not apply when it was saved."""

@@ -10,9 +10,10 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.connectors.sources import Backlog, FixedSource, GrowingSource, Item, WatchedSource
+from laminar.flow.connectors.sources import Backlog, FixedSource, GrowingSource, Item
 from laminar.flow.execution_plan import Branch, Plan, SourceStage
 from laminar.flow.operators.row_functions import Evaluation
+from laminar.flow.operators.split_check import with_split
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
 from laminar.flow.runtime.final_watermark import encode_watermark
 from laminar.flow.runtime.folder_clock import SHARE, FolderClock, event_times_of, folder_branches
@@ -23,16 +24,8 @@ from laminar.flow.runtime.source_positions import (
     sent_entry,
     time_field,
 )
-from laminar.flow.runtime.watermarks import (
-    QUIET_US,
-    QUIET_US_BY_KIND,
-    Clock,
-    Phase,
-    Report,
-    Reports,
-    format_time,
-)
-from laminar.flow.steps import EventTime
+from laminar.flow.runtime.watermarks import Clock, Phase, Report, Reports, format_time
+from laminar.flow.steps import EventTime, Upsert, order_remedies
 from laminar.state.snapshot import Json
 
 BACKLOG_ROWS: Final = 32_768
@@ -78,6 +71,7 @@ class SourceReader:
         self.stage = stage
         self._reports, self._groups = reports, plan.time_groups()
         self._worker, self._workers = worker, workers
+        self._has_one_reader = stage.source.ordered and plan.has_one_reader(stage)
         known = saved.splits(stage)
         entries = {split: known.get(split, {}) for split in self._share(known)}
         self.positions: dict[str, Json] = {split: entry.get(AT) for split, entry in entries.items()}
@@ -98,9 +92,17 @@ class SourceReader:
         self._clocks: dict[str, Clock] = {}
         self._highest = saved.highest
         self._announced: set[str] = set()
-        self._ordered = {branch.name for branch in stage.outputs if branch.order is not None}
-        # Rows that are only merged would wait for a deferred watermark, and be checkpointed.
-        self._may_defer = all(branch.order.sorts for branch in stage.outputs if branch.order)
+        consumers = plan.consumers(stage)
+        self._sorted = {name for name, consumer in consumers.items() if consumer.sorts_rows}
+        self._followers = {}
+        """By link, the stages that rely on each key staying in one split."""
+        if not stage.source.ordered:
+            self._followers = {name: to for name, to in consumers.items() if to.follows_source}
+        initial_splits = getattr(stage.source, "initial_splits", stage.source.splits)
+        self._known_splits = {*initial_splits(), *known} if self._followers else set()
+        for split in self.positions:
+            self._check_not_added(split)
+        self._is_bounded = not (getattr(stage.source, "endless", True) or self.stops_early)
         for branch in stage.outputs:
             if branch.event_time is not None:
                 self._add_clock(branch, branch.event_time, entries, saved)
@@ -129,6 +131,7 @@ class SourceReader:
                     f"the {source.kind} source yielded the unplanned split {item[0]!r}. A source "
                     "that wraps another must also delegate parent(), describe() and resumed()"
                 )
+            self._check_not_added(item[0])
             split, self.positions[split], batch = item
             turn = Turn(self._evaluate(split, batch, now_us), rows=batch.num_rows)
             if isinstance(item, Backlog):
@@ -138,7 +141,7 @@ class SourceReader:
         self._advance_clocks(now_us)
         self._deferred_us += elapsed_us
         is_due = self._deferred_us >= BACKLOG_WATERMARK_INTERVAL_US
-        defer = self._may_defer and turn.rows >= BACKLOG_ROWS and not is_due
+        defer = turn.rows >= BACKLOG_ROWS and not is_due
         if not defer:
             self._deferred_us = 0
         return self._complete(turn, changed, defer=defer)
@@ -182,6 +185,8 @@ class SourceReader:
             if clock.time.processing:
                 clock.advance_to(now_us)
                 continue
+            if self._is_bounded and not clock.time.lateness_us:
+                continue  # any unread row may be the earliest, so the watermark waits for the end
             others = self._reports_of(self._groups[name] - {name})
             clock.advance(same, others)
             if self._groups[name]:
@@ -190,19 +195,28 @@ class SourceReader:
     def _awaited(self, link: str) -> list[Report]:
         """The reports of those for whom the rows of ``link`` wait in the receiver's state."""
         reports = self._reports_of(self._groups[link] - self._clocks.keys())
-        if link in self._ordered:
+        if link in self._sorted:
             reports += self._peer_reports(link)
         return reports
 
     def _peer_reports(self, link: str) -> list[Report]:
         return [report for n, report in enumerate(self._reports.get(link, ())) if n != self._worker]
 
+    def _check_not_added(self, split: str) -> None:
+        """A new split moves keys, whose earlier rows may still be unread in another one."""
+        if self._followers and split not in self._known_splits:
+            stage = next(iter(self._followers.values()))
+            raise InputError(
+                f"{self._describe(split)} is new, so keys may have moved to it, and "
+                f"{stage.description} cannot tell the order of their rows: "
+                f"{order_remedies(is_sink=isinstance(stage.reduction, Upsert))}"
+            )
+
     def _share(self, checkpointed: Iterable[str]) -> list[str]:
         source = self.stage.source
         planned = source.splits()
-        if isinstance(source, FixedSource | WatchedSource) and source.has_one_reader:
-            return list(planned) if self._worker == 0 else []
-        own = list(planned[self._worker :: self._workers])
+        readers = 1 if self._has_one_reader else self._workers
+        own = list(planned[self._worker :: readers]) if self._worker < readers else []
         if isinstance(source, GrowingSource):
             added = sorted(set(checkpointed) - set(planned))
             own += [split for split in added if source.parent(split) in own]
@@ -220,11 +234,11 @@ class SourceReader:
             times[split] = floor if is_reopened or saved.too_far(branch, watermark) else watermark
         kind = Clock
         if branch.name in self._folder_links and times:  # its backlog protects the unread rows
-            kind, times = FolderClock, {SHARE: max(times.values())}
+            unfinished = (watermark for watermark in times.values() if watermark < END_OF_TIME)
+            kind, times = FolderClock, {SHARE: max(unfinished, default=floor)}
         elif self.stage.source.ordered and times:
             times = {SHARE: min(times.values())}
-        quiet_us = QUIET_US_BY_KIND.get(self.stage.source.kind, QUIET_US)
-        self._clocks[branch.name] = kind(time, times, floor, self._describe, quiet_us)
+        self._clocks[branch.name] = kind(time, times, floor, self._describe)
         if branch.name in saved.discarded and self._worker == 0:
             _log.warning(
                 "reset the watermark of %r, which was %s and beyond max_future. Windows that it "
@@ -243,18 +257,15 @@ class SourceReader:
     def _evaluate(
         self, split: str, batch: pa.RecordBatch, now_us: int
     ) -> list[tuple[str, pa.RecordBatch]]:
-        evaluation, split = Evaluation(batch, now_us), self._clock_split(split)
-        batches = []
+        evaluation, batches = Evaluation(batch, now_us), []
         for branch in self.stage.outputs:
-            before = after = BEGIN_OF_TIME
             if clock := self._clocks.get(branch.name):
-                before = clock.latest(split)
-                clock.see(split, evaluation.after(branch.up_to_event_time), now_us)
-                after = clock.latest(split)
+                timed = evaluation.after(branch.up_to_event_time)
+                clock.see(self._clock_split(split), timed, now_us)
             if (result := evaluation.after(branch.operations)) is None:
                 continue
-            if branch.order is not None:
-                result = branch.order.stamp(result, before, after, ordered=True)
+            if branch.name in self._followers and len(self._known_splits) > 1:
+                result = with_split(result, split)
             if branch.name not in self._announced:  # also to the workers that get none of the rows
                 self._announced.add(branch.name)
                 batches.append((branch.name, result.slice(0, 0)))

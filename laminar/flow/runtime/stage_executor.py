@@ -22,7 +22,6 @@ from laminar.flow.runtime.stage_core import Emitted, StageCore
 from laminar.flow.runtime.stage_output import ToSink
 from laminar.flow.runtime.staged_output import ToStagedSink
 from laminar.flow.staging.sink import StagedSink
-from laminar.model import BarrierFlags
 from laminar.wire.messages import Barrier, Data, Watermark
 
 ROWS_MAX: Final = 65_536
@@ -30,8 +29,6 @@ ROWS_MAX: Final = 65_536
 
 ORDERED_ROWS_MAX: Final = 8192
 """The batches of several senders, once concatenated, would have to be sorted."""
-
-STALL_CHECK_INTERVAL_S: Final = 0.1
 
 
 class StageRun:
@@ -49,7 +46,6 @@ class StageRun:
         self._epoch = epoch
         self._links = links
         self._ended = 0
-        self._all_ended = anyio.Event()
         self._sent_watermark: int | None = None
         self._turn = anyio.Lock(fast_acquire=True)
         self._gate = Gate(len(stage.inputs))
@@ -68,10 +64,13 @@ class StageRun:
         """Process one input until it ends."""
         link = self.stage.inputs[number]
         rows = self._links[link.name]
+        if number == 0:
+            async with self._turn:
+                await self._deliver(self._core.start())
         async for _, message in rows:
             if isinstance(message, Data):
                 async with self._turn:
-                    most = ROWS_MAX if self.stage.order is None else ORDERED_ROWS_MAX
+                    most = ORDERED_ROWS_MAX if self.stage.sorts_rows else ROWS_MAX
                     batch = rows.more_rows(message.batch, most)
                     await self._deliver(self._core.process(link, batch))
             elif isinstance(message, Watermark):
@@ -84,18 +83,8 @@ class StageRun:
                 self._gate.open()
         self._ended += 1
         if self._ended == len(self.stage.inputs):
-            self._all_ended.set()
             for output in self._outputs:
                 await output.end()
-
-    async def release_stalled_rows(self) -> None:
-        """Until the input ends, process the rows that wait for a split that has none."""
-        while self._core.reports and not self._all_ended.is_set():
-            with anyio.move_on_after(STALL_CHECK_INTERVAL_S):
-                await self._all_ended.wait()
-            async with self._turn:
-                if self._core.should_release():
-                    await self._deliver(self._core.release())
 
     async def _fire(self) -> None:
         await self._deliver(self._core.fire())
@@ -131,8 +120,6 @@ class StageRun:
         return outgoing, True
 
     async def _checkpoint(self, barrier: Barrier) -> None:
-        if BarrierFlags.STOP in barrier.barrier.flags:
-            await self._deliver(self._core.release_all())
         if self._core.states:
             await anyio.to_thread.run_sync(self._core.operator.flush)
         for name, state in self._core.states.items():

@@ -56,6 +56,10 @@ class StageStates:
         """See :class:`.States`."""
         return self._keep(name, HeldRows(self._key, time))
 
+    def leftover(self, name: str, time: str) -> HeldRows:
+        """Like :meth:`held`, for rows that the next checkpoint does not keep."""
+        return self._restore(self._prefix + name, HeldRows(self._key, time))
+
     def _keep(self, name: str, empty: AnyState) -> AnyState:
         state = self._restore(self._prefix + name, empty)
         self.by_name[self._prefix + name] = state

@@ -16,19 +16,11 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.codec import size_of
-from laminar.flow.operators.times import (
-    BEGIN_OF_TIME,
-    END_OF_TIME,
-    FINITE_US,
-    later,
-    latest_of,
-    times_of,
-)
-from laminar.flow.steps import EventTime
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, FINITE_US, latest_of, times_of
+from laminar.flow.steps import MAX_FUTURE_US, EventTime
 from laminar.partition.gather import array_of
 
 HELD_WARNING_US: Final = 20 * 10**6
-FUTURE_WARNING_US: Final = 86_400 * 10**6
 WARNING_INTERVAL_US: Final = 600 * 10**6
 
 AHEAD_ROWS_MAX: Final = 500_000
@@ -39,10 +31,6 @@ AHEAD_ROW_BYTES: Final = 512
 
 STALLED_US: Final = 2 * 10**6
 """Other sources do not wait for one whose watermark has not advanced for this long."""
-
-QUIET_US: Final = 2 * 10**6
-QUIET_US_BY_KIND: Final = {"files": END_OF_TIME, "batches": HELD_WARNING_US}
-"""How long rows wait for those of another split. These kinds block, and may only be slow."""
 
 _log = logging.getLogger(__name__)
 
@@ -67,8 +55,6 @@ class Report(NamedTuple):
     active: bool = True
     """False when every split is idle or has ended."""
     advancing: bool = True
-    quiet: bool = False
-    """Whether the split that holds the watermark back has long had no rows."""
     phase: int = Phase.READING
 
     @property
@@ -102,9 +88,7 @@ class Clock:
         splits: Mapping[str, int],
         floor: int,
         describe: Callable[[str], str],
-        quiet_us: int = QUIET_US,
     ) -> None:
-        self._quiet_us = quiet_us
         self.time = time
         self.splits = dict(splits)
         self.watermark = floor
@@ -113,6 +97,8 @@ class Clock:
         self._describe = describe
         self._elapsed_us = self._advanced_at = 0
         self._seen_at = dict.fromkeys(splits, 0)
+        self._read: set[str] = set()
+        self._is_caught_up = False
         self._warned_at: dict[str, int] = {}
         self._ahead: deque[tuple[int, int]] = deque()
         """The progress after each recent batch, and the total number of rows by then."""
@@ -130,28 +116,25 @@ class Clock:
         self._seen_at.setdefault(split, self._elapsed_us)
         if batch is None:
             return
+        self._read.add(split)
         self._seen_at[split], self.rows_at_us[split] = self._elapsed_us, now_us
         self._rows += max(batch.num_rows, size_of(batch) // AHEAD_ROW_BYTES) if len(batch) else 0
         latest, bound = latest_of(batch, self.time.column), self.time.max_future_us
-        if latest > now_us + (FUTURE_WARNING_US if bound is None else bound):
+        limit = now_us + (MAX_FUTURE_US if bound is None else bound)
+        if latest > limit:
             self._warn_of_future(split, latest)
-            if bound is not None:
-                times = times_of(batch, self.time.column)
-                latest = int(times[times <= now_us + bound].max(initial=BEGIN_OF_TIME))
+            times = times_of(batch, self.time.column)
+            latest = int(times[times <= limit].max(initial=BEGIN_OF_TIME))
         # The greatest timestamp, which some systems use for infinity, must not end the stream.
         latest = min(latest, FINITE_US)
         self._raise_split(split, latest - self.time.lateness_us)
 
     def catch_up(self, started_us: int) -> None:
         """The input of a run that ``started_us`` is read. Time between runs counts as idle."""
-        timeout_us = self.time.idle_timeout_us
+        timeout_us, self._is_caught_up = self.time.idle_timeout_us, True
         for split in self.splits:
             if timeout_us and started_us - self.rows_at_us.get(split, started_us) >= timeout_us:
                 self._seen_at[split] = self._elapsed_us - timeout_us
-
-    def latest(self, split: str) -> int:
-        """The latest timestamp of ``split`` that counts."""
-        return later(self.splits.get(split, self.watermark), self.time.lateness_us)
 
     def advance(self, same: Collection[Report], others: Collection[Report]) -> None:
         """Update the watermark from the reports of this link's other workers and other links."""
@@ -171,14 +154,10 @@ class Clock:
     def report(self) -> Report:
         """The progress to broadcast."""
         known = [split_time for split_time in self.splits.values() if split_time < END_OF_TIME]
-        splits = self._active() if self.watermark < END_OF_TIME else {}
-        slowest = min(splits.values(), default=None)
-        seen_at = [self._seen_at[split] for split in splits if splits[split] == slowest]
-        active = bool(splits)
-        quiet = active and self._elapsed_us - min(seen_at) >= self._quiet_us
+        active = self.watermark < END_OF_TIME and bool(self._active())
         advancing = active and self._elapsed_us - self._advanced_at < STALLED_US
         highest = max(known, default=BEGIN_OF_TIME)
-        return Report(self.watermark, highest, self.time.lateness_us, active, advancing, quiet)
+        return Report(self.watermark, highest, self.time.lateness_us, active, advancing)
 
     def is_ahead(self, others: Collection[Report]) -> bool:
         """Whether too many rows are waiting in state for other sources to catch up."""
@@ -190,25 +169,27 @@ class Clock:
         return self._rows - self._rows_caught_up >= AHEAD_ROWS_MAX
 
     def warn_if_held(self, peers: Collection[Report]) -> None:
-        """Name the split that holds the watermark back, if it has long had no rows."""
-        if self.time.idle_timeout_us is not None:
-            return
+        """Name the split that holds the watermark back, if it has long had no rows.
+
+        A scheduled run may be too short for that, so it names one that had none during the run.
+        """
         active = self._active()
-        if not active:
+        if self.time.idle_timeout_us is not None or not active:
             return
         split = min(active, key=active.__getitem__)
         quiet_us = self._elapsed_us - self._seen_at[split]
+        is_quiet_run = self._is_caught_up and split not in self._read
         if (
-            quiet_us >= HELD_WARNING_US
+            (quiet_us >= HELD_WARNING_US or is_quiet_run)
             and all(self.watermark <= report.watermark for report in peers)
             and any(self.watermark < report.highest for report in (self.report(), *peers))
             and self._may_warn("held")
         ):
             _log.warning(
-                "the watermark is held back by %s: no rows for %d s, so windows and joins are "
-                "waiting. Set event_time(idle_timeout=) to skip idle splits",
+                "the watermark is held back by %s: no rows %s, so windows, joins and steps in "
+                "event-time order are waiting. Set event_time(idle_timeout=) to skip idle splits",
                 self._describe(split),
-                quiet_us // 10**6,
+                "in this run" if is_quiet_run else f"for {quiet_us // 10**6} s",
             )
 
     def _raise_split(self, split: str, watermark: int) -> None:
@@ -228,15 +209,12 @@ class Clock:
 
     def _warn_of_future(self, split: str, latest: int) -> None:
         if self._may_warn("future"):
-            effect = "it is beyond max_future and does not advance the watermark"
-            if self.time.max_future_us is None:
-                effect = "it can make all later rows late. Restart with event_time(max_future=)"
             _log.warning(
-                "column %r of %s has the future timestamp %s: %s",
+                "column %r of %s has the future timestamp %s: it is beyond max_future and does not "
+                "advance the watermark",
                 self.time.column,
                 self._describe(split),
                 format_time(latest),
-                effect,
             )
 
     def _may_warn(self, kind: str) -> bool:
@@ -245,12 +223,6 @@ class Clock:
             return False
         self._warned_at[kind] = self._elapsed_us
         return True
-
-
-def is_stalled(reports: Collection[Report]) -> bool:
-    """Whether the slowest of these splits has no rows to wait for."""
-    slowest = min((report.frontier for report in reports), default=None)
-    return any(report.quiet and report.frontier == slowest for report in reports)
 
 
 def _followed(reports: Collection[Report]) -> int:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
-from typing import NamedTuple, NoReturn
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple, NoReturn, Self
 
 import pyarrow as pa
 
@@ -50,6 +50,10 @@ class StagedSink(ABC):
     """Set if the rows are changes of keys."""
     rejected: str | None = field(default=None, repr=False)
     """The folder for the rows that the target rejects."""
+
+    def with_version(self, column: str) -> Self:
+        """This sink, if it has a key, as with ``version=column``."""
+        return replace(self, changes=self.changes and replace(self.changes, version=column))
 
     @abstractmethod
     def planned(self, *, resuming: bool) -> StagedSink:

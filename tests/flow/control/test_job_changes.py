@@ -36,7 +36,7 @@ class Runs:
     def sink(self, name):
         return flow.parquet(self.folder / name)
 
-    def __call__(self, job, *, positions=None, state=None, checkpoints=True):
+    def __call__(self, job, *, positions=None, state=None, checkpoints=True, **options):
         if isinstance(job, flow.Stream):
             job = job.write(self.sink("out"))
         at = Checkpoint(
@@ -53,7 +53,9 @@ class Runs:
             transactional=True,
         )
         self.notes, store = [], open_store(self.folder / "state")
-        plan = prepared(job, store, "job", resuming=at.id > 0, at=at, on_note=self.notes.append)
+        plan = prepared(
+            job, store, "job", resuming=at.id > 0, at=at, on_note=self.notes.append, **options
+        )
         self.checkpoint += checkpoints
         return plan
 
@@ -214,10 +216,28 @@ def test_rows_of_the_checkpoint_that_no_longer_fit_are_not_dropped(run):
             untimed.aggregate(n="count", m="count").write(run.sink("a")),
             state={"in-flight/0": CHUNKS},
         )
-    run.checkpoint = 0
-    run(KEYED.deduplicate())
-    with pytest.raises(ConfigError, match="rows that wait for event time"):
-        run(untimed.deduplicate(), state={"0-held-log": CHUNKS})
+
+
+def test_an_aggregate_is_added_only_if_its_column_is_complete(run):
+    run(KEYED.aggregate(n="count"))
+    wider, state = KEYED.aggregate(n="count", total=("v", "sum")), {"0-state": CHUNKS}
+    with pytest.raises(ConfigError, match=r"total is new, and would lack .*allow_incomplete=True"):
+        run(wider, state=state)
+    run(wider, state={"0-state": {"worker": []}}, checkpoints=False)
+    run(wider, state=state, allow_incomplete=True)
+    assert "total is new, and starts empty" in run.notes[0]
+    run(wider, state=state)
+
+
+def test_a_stateful_step_is_added_only_if_it_gets_all_rows(run):
+    copy, positions = ROWS.write(run.sink("copy")), {"0/0": {"at": 3}}
+    run(copy)
+    counts = KEYED.window(1).aggregate(n="count").write(run.sink("counts"))
+    with pytest.raises(ConfigError, match=r"would lack the rows .* a flow.read\(\) of its own"):
+        run(flow.combine(copy, counts), positions=positions)
+    own = OTHER.key_by("k").window(1).aggregate(n="count").write(run.sink("counts"))
+    table = ROWS.write(flow.database(run.folder / "t.db", "t", key="k"))
+    assert len(run(flow.combine(copy, own, table), positions=positions).sources) == 2
 
 
 def test_indistinguishable_steps_resume_in_order_with_a_note(run):

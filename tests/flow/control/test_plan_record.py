@@ -73,7 +73,7 @@ def test_identifiers_are_stable(stream, entry):
 def test_an_old_record_is_migrated_and_keeps_both_positions_of_a_shared_source(record):
     for _ in range(2):
         assert len(resume(record).sources) == 2
-        assert json.loads(record.read_text())["format"] == 8
+        assert json.loads(record.read_text())["format"] == 9
 
 
 def test_an_interrupted_migration_resumes(record):
@@ -89,7 +89,7 @@ def test_a_new_option_does_not_match_an_old_record(record):
 
 
 def test_a_newer_record_is_refused_by_name_and_left_unmodified(record):
-    record.write_text('{"format": 9, "graph": 1}')
-    with pytest.raises(NewerFormatError, match="job/plan has flow plan format version 9"):
+    record.write_text('{"format": 10, "graph": 1}')
+    with pytest.raises(NewerFormatError, match="job/plan has flow plan format version 10"):
         resume(record)
-    assert record.read_text() == '{"format": 9, "graph": 1}'
+    assert record.read_text() == '{"format": 10, "graph": 1}'

@@ -135,6 +135,7 @@ def test_a_ttl_expires_only_keys_without_recent_rows():
     test.restart(2)
     test.advance_watermark(at(9))
     test.send(rows(("a", 10), ("b", 10)))
+    test.advance_watermark(at(10))
     assert tuples(test) == [("a", 0), ("b", 0), ("a", 10)]
     test.advance_watermark(at(19))
     assert test.state_rows == 0
@@ -145,6 +146,7 @@ def test_a_ttl_drops_distinct_values_with_their_key():
     test.send(rows(("a", 0), ("a", 0), ("b", 5), v=[1, 2, 1]))
     test.advance_watermark(at(9))
     test.send(rows(("a", 10), ("b", 10), v=[1, 1]))
+    test.advance_watermark(at(10))
     assert tuples(test) == [("a", 2), ("b", 1), ("a", 1), ("b", 1)]
 
 
@@ -170,7 +172,7 @@ def timers(*triples):
 def test_a_timer_fires_once_can_be_moved_and_survives_rescaling():
     test = with_timer(None)
     test.send(timers(("a", 1, 5), ("b", 1, 5), ("c", 1, 5)))
-    test.send(timers(("b", 2, 20), ("c", None, None)))
+    test.send(timers(("b", 2, 20), ("c", 2, None)))
     test.advance_watermark(at(5))
     assert tuples(test) == [("a", 5)]
     test.restart(3)

@@ -6,6 +6,7 @@ import pyarrow as pa
 import pytest
 
 from laminar import flow
+from laminar.errors import ConfigError, InputError
 from tests.flow.operators.harness import LEFT, RIGHT, at, rows, start, tuples
 
 
@@ -13,52 +14,49 @@ def first_rows(source, **options):
     return start(flow.read(source).event_time("at").key_by("key").deduplicate(), **options)
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_the_rows_of_one_split_are_neither_held_nor_reordered(seed):
-    rng = random.Random(seed)
-    pairs = [(rng.randrange(9), rng.choice([None, *range(50)])) for _ in range(40)]
-    test, first = first_rows(LEFT, workers=2), {}
-    while batch := pairs[: rng.choice([1, 3, 20])]:
-        test.send(rows(*batch))
-        first, pairs = dict(reversed(batch)) | first, pairs[len(batch) :]
-        assert sorted(tuples(test)) == sorted(first.items())
+@pytest.mark.parametrize("source", [LEFT, flow.folder("in"), flow.batches(iter)])
+def test_rows_wait_for_a_quiet_split_and_name_it(source, caplog):
+    test = first_rows(source, workers=2, splits=2)
+    test.send(rows(("a", 5)), split=0)
+    test.advance_clock(3600)
+    assert tuples(test) == []
+    assert "held back by split '1'" in caplog.text
+    test.send(rows(("a", 1), ("b", 6)), split=1)
+    assert tuples(test) == [("a", 1)]
 
 
-def test_rows_wait_for_a_slow_file_but_only_two_seconds_for_an_empty_folder(caplog):
-    for source, expected in ((LEFT, ("a", 1)), (flow.folder("in"), ("a", 5))):
-        test = first_rows(source, workers=2, splits=2)
-        test.send(rows(("a", 5)), split=0)
-        test.advance_clock(1)
-        assert tuples(test) == []
-        test.advance_clock(1)
-        test.send(rows(("a", 1)), split=1)
-        assert tuples(test) == [expected]
-        assert ("out of event-time order" in caplog.text) == (source is not LEFT)
+def test_deduplicate_fails_only_for_a_late_row_that_would_have_been_the_first():
+    test = first_rows(LEFT, workers=2)
+    test.send(rows(("a", 5), ("b", 60)))
+    test.restart(3)
+    test.send(rows(("a", 5), ("a", 6), ("c", 9), ("c", 8)))
+    assert (sorted(tuples(test)), test.late_rows) == ([("a", 5), ("b", 60), ("c", 8)], 0)
+    with pytest.raises(InputError, match="lateness=56"):
+        test.send(rows(("a", 4)))
 
 
-def test_waiting_does_not_make_a_row_late():
-    def count(state, batch):
-        state.put(batch.select(["key", "window"]))
-
-    windows = flow.read(LEFT).event_time("at").key_by("key").window(10).fold(count, {})
-    test = start(windows, splits=2)
-    test.send(rows(("a", 100), ("a", 5)), split=0)
-    test.send(rows(("b", 99)), split=1)
-    test.finish()
-    assert (sorted(tuples(test)), test.late_rows) == ([("a", 0), ("a", 100), ("b", 90)], 0)
+@pytest.mark.parametrize("late", [("a", 4), ("a", 21), ("new", 25)])
+def test_with_a_ttl_only_a_repeat_within_the_life_of_its_key_may_be_late(late):
+    test = start(flow.read(LEFT).event_time("at").key_by("key").ttl(100).deduplicate())
+    test.send(rows(("a", 5), ("a", 20), ("b", 60)))
+    test.send(rows(("a", 5), ("a", 20)))
+    assert tuples(test) == [("a", 5), ("b", 60)]
+    with pytest.raises(InputError, match=r"late row .* to ttl\(\)"):
+        test.send(rows(late))
 
 
-def test_a_timer_without_the_event_time_column_logs_a_warning(caplog):
+def test_with_any_order_rows_neither_wait_nor_are_late():
+    keyed = flow.read(LEFT).event_time("at", lateness=9).any_order().key_by("key")
+    test = start(keyed.deduplicate(), splits=2)
+    test.send(rows(("a", 50), ("b", None)))
+    test.send(rows(("a", 1), ("c", 1)))
+    assert tuples(test) == [("a", 50), ("b", None), ("c", 1)]
+
+
+def test_a_step_that_has_lost_its_event_time_column_fails():
     renamed = flow.read(LEFT).event_time("at").map(lambda it: it.rename_columns(["key", "due"]))
-    state = {"due": pa.timestamp("us")}
-    test = start(
-        renamed.key_by("key").fold(
-            flow.KeyedState.put, state, timer="due", on_timer=lambda _, due: due
-        )
-    )
-    test.send(rows(("a", 1), ("a", 5)))
-    assert tuples(test) == [("a", 5)]
-    assert "lack the event-time column 'at'" in caplog.text
+    with pytest.raises(ConfigError, match="'at', which a function has dropped"):
+        start(renamed.key_by("key").deduplicate()).send(rows(("a", 1)))
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """When windows close and which rows are late. Values are checked in test_random_jobs.py."""
 
 from collections import Counter
+from functools import partial
 from zoneinfo import ZoneInfo
 
 import numpy as np
@@ -26,7 +27,7 @@ def test_a_window_is_emitted_when_the_watermark_reaches_its_end():
     assert tuples(test)[2:] == [("a", 10, 1)]
 
 
-@pytest.mark.parametrize("late", [None, LATE])
+@pytest.mark.parametrize("late", ["drop", LATE])
 @pytest.mark.parametrize("function", ["count", "count_distinct"])
 def test_a_row_counts_in_its_open_windows_and_is_late_if_there_is_none(late, function, caplog):
     test = start(TIMED.window(10, 5, late=late).aggregate(n=("at", function)))
@@ -35,15 +36,17 @@ def test_a_row_counts_in_its_open_windows_and_is_late_if_there_is_none(late, fun
     assert test.late_rows == 3
     test.finish()
     assert tuples(test) == [("a", 5, 2), ("a", 10, 1)]
-    if late:
+    if late is LATE:
         assert tuples(test, LATE) == [("a", 3), ("a", 4), ("a", None)]
     else:
         assert "dropped 3 late rows" in caplog.text
 
 
-@pytest.mark.parametrize("keyed", [TIMED.window(10), TIMED.window(10, 5), TIMED.session(10)])
-def test_infinite_timestamps_are_counted_as_late(keyed):
-    test = start(keyed.aggregate(n="count"))
+@pytest.mark.parametrize(
+    "spans", [partial(TIMED.window, 10), partial(TIMED.window, 10, 5), partial(TIMED.session, 10)]
+)
+def test_infinite_timestamps_are_counted_as_late(spans):
+    test = start(spans(late="drop").aggregate(n="count"))
     test.send({"key": [1, 1], "at": pa.array([2**63 - 1, 1 - 2**63], pa.timestamp("us"))})
     test.finish()
     assert (tuples(test), test.late_rows) == ([], 2)

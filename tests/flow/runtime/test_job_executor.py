@@ -29,11 +29,12 @@ def events(path, rng, disorder_ms):
     rows = {"user": rng.integers(0, 200, ROWS), "at": pa.array(at, pa.timestamp("ms"))}
     pq.write_table(pa.table(rows), path, row_group_size=GROUP_ROWS)
 
-    def slowly(batch):
-        time.sleep(0 if path.with_name("hurry").exists() else 0.3)
-        return batch
+    def slowly(start, split):
+        for batch in pa.table(rows).to_batches(GROUP_ROWS)[split::2][start:]:
+            time.sleep(0 if path.with_name("hurry").exists() else 0.3)
+            yield batch
 
-    return flow.read(flow.files(path)).map(slowly).event_time("at", lateness=3)
+    return flow.read(flow.batches(slowly, splits=2)).event_time("at", lateness=3)
 
 
 def run_with_a_kill(job, folder):

@@ -46,8 +46,8 @@ def timed(splits=1, **options):
     return flow.read(flow.batches(iter, splits=splits)).event_time("at", **options)
 
 
-def counts(stream):
-    return stream.key_by("key").window(10).aggregate(n="count")
+def counts(stream, late=None):
+    return stream.key_by("key").window(10, late=late).aggregate(n="count")
 
 
 def test_the_watermark_is_the_latest_time_minus_the_lateness():
@@ -91,11 +91,13 @@ def test_an_old_checkpoint_distinguishes_added_and_empty_partitions(partitions, 
 
 
 def test_a_partition_that_had_ended_holds_the_watermark_for_its_new_messages():
-    stream = flow.read(Topic("unused", "t", False, {}, {"0": 9, "1": 9})).event_time("at")
+    stream = flow.read(Topic("unused", "t", False, {}, {"0": 9, "1": 9})).event_time(
+        "at", lateness=1
+    )
     ended, slow = (Worker(stream, worker=n, workers=2) for n in range(2))
     slow.read(3, split="1")
     positions = slow.positions | ended.readers[0].advance_to(END_OF_TIME).positions
-    assert Worker(stream, positions, 0, 2).read(20) == 20 * S
+    assert Worker(stream, positions, 0, 2).read(20) == 19 * S
 
 
 def test_a_split_that_appears_is_resumed_by_the_worker_of_its_parent():
@@ -138,7 +140,7 @@ def test_an_invalid_event_time_is_refused(kind, reason):
 
 @pytest.mark.parametrize("workers", [1, 2, 3])
 def test_an_idle_split_stops_holding_the_watermark_until_it_has_rows_again(workers):
-    test = start(counts(timed(idle_timeout=30)), splits=2, workers=workers)
+    test = start(counts(timed(idle_timeout=30), "drop"), splits=2, workers=workers)
     test.advance_clock(29)
     test.send(rows(("a", 1), ("a", 15)))
     assert tuples(test) == []
@@ -194,12 +196,34 @@ def test_the_split_that_holds_the_watermark_is_named_once(workers, caplog):
     assert "held back by split '1' of source 0" in message
 
 
-def test_a_future_timestamp_is_reported_and_the_rows_it_makes_late_are_counted(caplog):
+def test_by_default_a_timestamp_over_a_day_ahead_closes_no_window(caplog):
     test = start(counts(timed()), now=at(NOW))
     test.send(rows(("a", FUTURE)))
     test.send(rows(("a", 1), ("a", 2)))
-    assert test.late_rows == 2
     assert "future timestamp 2033-05-18T03:33:20Z" in caplog.text
+    test.send(rows(("a", NOW + 14 * 3600)))  # the local time of a zone in the east
+    assert tuples(test) == [("a", 0, 2)]
+
+
+def test_a_topic_that_is_read_to_its_end_has_no_late_rows():
+    worker = Worker(counts(flow.read(Topic("unused", "t", False, {}, {"0": 9})).event_time("at")))
+    assert worker.read(100) == BEGIN_OF_TIME
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_new_partition_fails_a_step_that_follows_the_order_of_offsets(is_running):
+    def read_new_partition(stream_of, positions=()):
+        ends = {"0": 1} if is_running else {"0": 1, "1": 1}
+        topic = Topic("unused", "t", True, {}, ends).resumed(["t", 1])
+        worker = Worker(stream_of(flow.read(topic)).key_by("key").deduplicate(), positions)
+        worker.read(1, split="1")
+        return worker.positions
+
+    with pytest.raises(InputError, match=r"partition 1 of topic 't' is new.*event_time\(\)"):
+        read_new_partition(lambda stream: stream)
+    read_new_partition(lambda stream: stream.event_time("at"))
+    accepted = read_new_partition(flow.Stream.any_order)
+    assert read_new_partition(lambda stream: stream, accepted)["0/1"] == {"at": 1}
 
 
 def test_max_future_keeps_the_row_but_ignores_its_time():
@@ -211,7 +235,7 @@ def test_max_future_keeps_the_row_but_ignores_its_time():
 
 
 def test_max_future_resets_a_checkpointed_watermark_once(caplog):
-    broken = Worker(timed())
+    broken = Worker(timed(max_future=FUTURE))
     broken.read(FUTURE)
     old_format = {"0/0": broken.positions["0/0"]}
     for positions in (broken.positions, old_format):
@@ -222,7 +246,7 @@ def test_max_future_resets_a_checkpointed_watermark_once(caplog):
 
 
 def test_a_reset_keeps_the_watermark_that_another_source_held():
-    broken = Worker(counts(timed().union(timed())))
+    broken = Worker(counts(timed(max_future=FUTURE).union(timed())))
     broken.read(FUTURE)
     broken.read(30, source=1)
     fixed = Worker(counts(timed(max_future=60).union(timed())), broken.positions)

@@ -172,17 +172,17 @@ def test_a_split_that_has_been_idle_across_runs_stops_holding_the_watermark():
     assert emitted("n") == [1]
 
 
-def test_rows_that_wait_for_another_split_are_emitted_when_the_run_ends():
+def test_rows_wait_for_a_quiet_split_across_runs():
     def job(*splits):
         source = flow.batches(lambda start, split: splits[split][start:], splits=2)
         stream = flow.read(source, name="in").event_time("ts")
         return stream.key_by("id").deduplicate().write(flow.parquet("out"))
 
-    run(job([events(5, 6)], []), workers=2)
-    assert emitted("id") == [5, 6]
-    run(job([events(5, 6)], [events(1, 5)]), on_event=(said := []).append)
-    assert emitted("id") == [1, 5, 6]
-    assert "sees them out of event-time order" in "".join(said)
+    run(job([events(5, 6)], []), workers=2, on_event=(said := []).append)
+    assert emitted("id") == []
+    assert "held back by split '1' of source 0 (batches): no rows in this run" in "".join(said)
+    run(job([events(5, 6)], [events(1, 5)]))
+    assert emitted("id") == [1, 5]
 
 
 class Polling:

@@ -1,8 +1,5 @@
 """The order in which the changes of a key reach a keyed sink."""
 
-import warnings
-from datetime import UTC, datetime, timedelta
-
 import deltalake
 import numpy as np
 import pyarrow as pa
@@ -12,10 +9,10 @@ import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError, InputError
-from laminar.flow.connectors.watching.backlog import HELD_BYTES_MAX
+from laminar.flow.connectors.time_index import HELD_BYTES_MAX
 from laminar.flow.control.source_outputs import outputs_by_source
 from laminar.flow.execution_plan import make_plan
-from tests.flow.staging.targets import add_file, on, run
+from tests.flow.staging.targets import add_file, on, on_all, run
 
 slow = pytest.mark.slow
 IS_ODD = pc.field("odd")
@@ -28,31 +25,36 @@ PASSING_STEPS = [
 ]
 
 
-def test_a_job_keeps_the_last_change_of_each_key_or_gets_a_warning():
+def test_a_job_keeps_the_last_change_of_each_key_or_is_refused():
     outcomes = set()
     for seed in range(60):
         rng = np.random.default_rng(seed)
         numbers = np.arange(120)
-        times = pa.array(numbers // 30, pa.timestamp("s"))  # most rows of a key tie
+        times = pa.array(numbers, pa.timestamp("s"))
         keys = rng.integers(8, size=len(numbers))
         changes = pa.table({"k": keys, "n": numbers, "odd": numbers % 2 == 1, "time": times})
         rows = flow.read(flow.batches(iter))
         rows = [rows, rows.event_time("time"), rows.processing_time()][seed % 3]
-        if rng.integers(3) == 0:
-            rows = rows.key_by("k").fold(lambda state, batch: batch, {"unused": pa.int64()})
-        for index in rng.integers(len(PASSING_STEPS), size=rng.integers(3)):
-            rows = PASSING_STEPS[index](rows)
-        with warnings.catch_warnings(record=True, action="always") as caught:
+        try:
+            if rng.integers(3) == 0:
+                rows = rows.key_by("k").fold(lambda state, batch: batch, {"unused": pa.int64()})
+            for index in rng.integers(len(PASSING_STEPS), size=rng.integers(3)):
+                rows = PASSING_STEPS[index](rows)
             job = rows.write(flow.database("t.db", "t", key="k"))
+        except ConfigError:
+            outcomes.add(("refused", seed % 3))
+            continue
         tester = flow.JobTester(job, workers=3)
         for batch in changes.to_batches(40):
             tester.send(batch)
         tester.finish()
-        table = {row["k"]: row["n"] for row in tester.output().to_pylist()}
-        is_right = table == dict(zip(keys.tolist(), numbers.tolist(), strict=True))
-        assert is_right or caught, seed
-        outcomes.add((is_right, bool(caught)))
-    assert outcomes >= {(True, False), (False, True)}
+        written = tester.output()
+        if make_plan(job).stages[-1].outputs[0].version:
+            written = written.sort_by("time")
+        table = {row["k"]: row["n"] for row in written.to_pylist()}
+        assert table == dict(zip(keys.tolist(), numbers.tolist(), strict=True)), seed
+        outcomes.add(("right", seed % 3))
+    assert outcomes == {("right", 0), ("right", 1), ("right", 2), ("refused", 0), ("refused", 2)}
 
 
 @slow
@@ -94,28 +96,28 @@ def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
     assert {row[:2] for row in target.rows()} == {(key, key) for key in range(12)}
 
 
-def test_a_step_by_another_key_before_a_sink_without_an_order_gets_a_warning():
+def test_a_step_by_another_key_before_a_sink_without_an_order_is_refused():
     rows, sink = flow.read(flow.batches(iter)), flow.delta("table", key=["k", "day"])
-    with pytest.warns(UserWarning, match="the step by event does not keep the order"):
+    with pytest.raises(ConfigError, match="the step by event does not keep"):
         rows.key_by("event").deduplicate().write(sink)
-    with pytest.warns(UserWarning, match="the step by k does not keep the order"):
+    with pytest.raises(ConfigError, match="the join by k does not keep"):
         rows.key_by("k").join(rows.key_by("k")).write(sink)
     rows.key_by("k").deduplicate().write(sink)
     rows.key_by("event").deduplicate().write(flow.delta("table", key="k", version="v"))
     totals = rows.key_by("k", "day", "item").aggregate(n="count")
-    with pytest.warns(UserWarning, match="the step by k, day, item does not keep the order"):
+    with pytest.raises(ConfigError, match="the step by k, day, item does not keep"):
         totals.map(lambda batch: batch.drop_columns("item")).write(sink)
 
 
-def test_a_union_of_the_results_of_one_stream_gets_a_warning():
+def test_a_union_of_the_results_of_one_stream_is_refused():
     rows, sink = flow.read(flow.batches(iter)), flow.delta("table", key="k")
     counts = rows.key_by("k").aggregate(n="count")
-    with pytest.warns(UserWarning, match="a union merges branches"):
+    with pytest.raises(ConfigError, match="a union does not keep"):
         counts.union(rows.filter(IS_ODD).key_by("k").aggregate(n="count")).write(sink)
     source = flow.batches(iter)
-    with pytest.warns(UserWarning, match="a union merges branches"):
+    with pytest.raises(ConfigError, match="a union does not keep"):
         flow.read(source).union(flow.read(source)).write(sink)
-    counts.union(flow.read(source)).write(sink)
+    counts.union(flow.read(source)).any_order().write(sink)
     rows.union(rows).key_by("k").aggregate(n="count").write(sink)
 
 
@@ -136,52 +138,68 @@ def test_only_a_source_whose_order_reaches_a_keyed_sink_is_read_in_order():
         return outputs.has_changes
 
     rows, sink = flow.read(flow.batches(iter)), flow.database("t.db", "t", key="k")
-    unique = rows.key_by("k").deduplicate()
-    assert is_read_in_order(unique.write(sink))
-    assert not is_read_in_order(unique.key_by("k").aggregate(n="count").write(sink))
-    timed = rows.event_time("time").write(sink)
-    assert not is_read_in_order(timed, unique.write(flow.parquet("out")))
+    best = rows.key_by("k").at_end().top(1, "v")
+    assert is_read_in_order(best.write(sink))
+    assert not is_read_in_order(best.key_by("k").aggregate(n="count").write(sink))
+    for stream in (rows, rows.event_time("time")):
+        assert is_read_in_order(stream.write(sink))
+        for keyed in (stream.key_by("k"), stream.any_order().key_by("k")):
+            for step in (keyed.deduplicate(), keyed.aggregate(v=("v", "last"))):
+                is_ordered = not keyed.stream.accepts_any_order
+                assert is_read_in_order(step.write(flow.parquet("out"))) == is_ordered
 
 
-def test_rows_that_may_be_out_of_time_order_get_a_warning():
-    rows = flow.read(flow.batches(iter)).event_time("time", lateness=60)
-    with pytest.warns(UserWarning, match="pass version='time'"):
-        rows.write(flow.delta("table", key="k"))
-    rows.write(flow.delta("table", key="k", version="time"))
-    rows.key_by("k").window(60).aggregate(n="count").write(flow.delta("t", key=["k", "window"]))
+def test_event_time_does_not_order_rows_that_a_step_gives_the_same_time():
+    rows = flow.read(flow.batches(iter)).event_time("time")
+    counts = rows.key_by("k", "item").window(60).aggregate(n="count")
+    for simultaneous in (counts, rows.key_by("k").join(rows.key_by("k"), within=5)):
+        with pytest.raises(ConfigError, match="does not keep: pass version="):
+            simultaneous.write(flow.delta("table", key="k"))
+    counts.write(flow.delta("table", key=["k", "item"]))
+    rows.key_by("item").join_asof(rows.key_by("item")).write(flow.delta("table", key="k"))
 
 
-def test_a_ranking_whose_rank_is_not_in_the_key_gets_a_warning():
+def test_a_ranking_whose_rank_is_not_in_the_key_is_refused():
     shops = flow.read(flow.batches(iter)).key_by("shop")
-    with pytest.warns(UserWarning, match="give it rank="):
+    with pytest.raises(ConfigError, match="give it rank="):
         shops.top(2, "price").write(flow.delta("table", key=["shop", "item"]))
-    with pytest.warns(UserWarning, match="no ties="):
+    with pytest.raises(ConfigError, match="no ties="):
         shops.top(1, "price", ties=True).write(flow.delta("table", key="shop"))
     shops.top(2, "price", rank="rank").write(flow.delta("table", key=["shop", "rank"]))
     shops.at_end().top(2, "price").write(flow.delta("table", key=["shop", "item"]))
     shops.top(1, "price").write(flow.delta("table", key="shop"))
 
 
-@pytest.mark.parametrize("is_deduplicated", [False, True])
-@pytest.mark.parametrize("seed", range(3))
-def test_the_splits_of_a_stream_with_event_time_are_merged(seed, is_deduplicated):
-    rng, start = np.random.default_rng(seed), datetime(2025, 1, 1, tzinfo=UTC)
-    rows = [{"k": int(rng.integers(4)), "time": start + timedelta(seconds=n)} for n in range(60)]
-    splits = rng.integers(3, size=len(rows))
-    stream = flow.read(flow.batches(iter)).event_time("time")
-    if is_deduplicated:  # by another value under the name of the sink's key
-        events = stream.map(lambda it: {"k": it["time"], "time": it["time"], "entity": it["k"]})
-        stream = (
-            events.key_by("k").deduplicate().map(lambda it: {"k": it["entity"], "time": it["time"]})
-        )
-    tester = flow.JobTester(stream.write(flow.database("t.db", "t", key="k")), workers=2, splits=3)
-    for split in rng.permutation(3).tolist():
-        own = [row for row, its in zip(rows, splits, strict=True) if its == split]
-        tester.send(pa.Table.from_pylist(own), split=split)
-        tester.restart(int(rng.integers(1, 4)))
-    tester.finish()
-    by_key = sorted(tester.output().to_pylist(), key=lambda row: row["k"])
-    assert by_key == sorted(rows, key=lambda row: row["k"])
+@slow
+@on_all
+@pytest.mark.parametrize("order", ["version", "event time"])
+def test_an_older_change_neither_overwrites_nor_brings_back_a_key(target, tmp_path, order):
+    rng = np.random.default_rng(len(order))
+    keys, gone = rng.integers(30, size=120), rng.random(120) < 0.4
+    times = pa.array(np.arange(120), pa.timestamp("ms", "UTC"))
+    changes = pa.table({"k": keys, "v": np.arange(120), "time": times, "gone": gone})
+    rows = flow.read(flow.folder(tmp_path / "in"))
+    rows = rows.event_time("time") if order == "event time" else rows
+    job = rows.write(target.sink(key="k", deleted="gone", version={"version": "v"}.get(order)))
+    (tmp_path / "in").mkdir()
+    for number, positions in enumerate(np.split(rng.permutation(120), 3)):
+        pq.write_table(changes.take(positions), tmp_path / f"in/{number}.parquet")
+        run(job, tmp_path, workers=1 + number % 2, available_now=True)
+    last = {row["k"]: row for row in changes.to_pylist()}
+    expected = {(key, row["v"]) for key, row in last.items() if not row["gone"]}
+    assert {row[:2] for row in target.rows()} == expected
+
+
+def test_deleted_keys_are_remembered_across_types_and_rows_that_the_sink_rejects():
+    sink = flow.delta("table", key="k", version="v", deleted="gone")
+    tester = flow.JobTester(flow.read(flow.batches(iter)).write(sink))
+    tester.send({"k": [1, 1, None, 2], "v": [5, 3, 9, None], "gone": [True] * 4})
+    tester.restart(2)
+    versions = pa.array([4, 5, None, 0], pa.int8())
+    tester.send({"k": [1, 1, 1, 2], "v": versions, "gone": [False, False, False, None]})
+    written = {(row["k"], row["v"]) for _, batch in tester._written for row in batch.to_pylist()}
+    assert written == {(1, 5), (None, 9), (2, None), (1, None), (2, 0)}
+    assert tester.state_rows == 1
 
 
 def test_a_change_whose_event_time_is_null_needs_a_version():
@@ -193,19 +211,3 @@ def test_a_change_whose_event_time_is_null_needs_a_version():
     tester.send(changes)
     tester.finish()
     assert tester.output()["v"].to_pylist()[-1] == 2
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_a_row_without_an_event_time_does_not_overtake_the_rows_of_its_split(seed, caplog):
-    rng = np.random.default_rng(seed)
-    numbers = np.arange(40)
-    times = pa.array(numbers, pa.timestamp("s"), mask=(numbers > 0) & (rng.random(40) < 0.3))
-    rows = pa.table({"k": rng.integers(8, size=40), "n": numbers, "time": times})
-    first_rows = flow.read(flow.batches(iter)).event_time("time").key_by("k").deduplicate()
-    tester = flow.JobTester(first_rows.write(flow.parquet("out")), workers=2, splits=2)
-    tester.send(rows, split=1)
-    tester.send(rows[:1], split=0)  # the later rows of split 1 still wait for this split
-    tester.finish()
-    expected = {row["k"]: row["n"] for row in reversed(rows.to_pylist())}
-    assert {row["k"]: row["n"] for row in tester.output().to_pylist()} == expected
-    assert "a null in the event-time column 'time'" in caplog.text

@@ -4,8 +4,8 @@ Invariant: in a job that uses event time, each item states a time that no unread
 precedes. The runtime keeps the watermark behind that time.
 
 A small backlog holds the watermark until its end. A large one would then keep all of its windows
-in memory, so its files are indexed first, and read by their earliest timestamp. Files with the
-changes of keys keep their order; the index then only bounds the watermark.
+in memory, so its files are indexed first, and read by their earliest timestamp. Files whose order
+can affect a result keep it; the index then only bounds the watermark.
 """
 
 from __future__ import annotations
@@ -17,19 +17,17 @@ from typing import Final
 import pyarrow as pa
 
 from laminar.flow.connectors.sources import EventTimes, FolderItem, Item
-from laminar.flow.connectors.watching.file_opener import FileOpener, OpenFile
-from laminar.flow.connectors.watching.lanes import Lane, UnreadFile
-from laminar.flow.connectors.watching.time_index import (
+from laminar.flow.connectors.time_index import (
+    HELD_BYTES_MAX,
     TimeIndex,
     index_of_statistics,
     logged_earliest,
     suffix_minima,
 )
+from laminar.flow.connectors.watching.file_opener import FileOpener, OpenFile
+from laminar.flow.connectors.watching.lanes import Lane, UnreadFile
 from laminar.flow.operators.times import BEGIN_OF_TIME, NO_TIME
 from laminar.support.redaction import without_secrets
-
-HELD_BYTES_MAX: Final = 16 << 20
-"""The stored size of the largest backlog of a worker that is read without an index."""
 
 SCAN_WARNING_BYTES: Final = 256 << 20
 
@@ -85,7 +83,7 @@ class BacklogReader:
 
     def _item(self, file: UnreadFile, batch: pa.RecordBatch, unread_from: int) -> Item:
         item = file.lane.item(batch)
-        return item if self._times is None else FolderItem.of(item, unread_from, file=file.name)
+        return item if self._times is None else FolderItem.of(item, unread_from)
 
     def _index(self, files: Sequence[UnreadFile], times: EventTimes) -> Iterator[Item]:
         """Find the earliest time of each file. The items only let the runtime stop this."""

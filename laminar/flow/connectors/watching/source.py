@@ -101,7 +101,6 @@ class Folder(WatchedSource):
     outputs: Outputs = Outputs()  # noqa: RUF009 - a value that never changes
     available: Available | None = None
     wanted: FileFilter = ALL_FILES
-    has_one_reader: bool = False
     known_as: str = ""
     """Set if a job has planned the source; see :mod:`..known_paths`."""
 
@@ -136,9 +135,6 @@ class Folder(WatchedSource):
             more["text"] = text
         if not rules.since_0_4:
             outputs = Outputs(order=outputs.order, has_changes=outputs.has_changes)
-        has_one_reader = outputs.has_changes
-        if outputs.order == "direct" and not has_one_reader:
-            has_one_reader = bool((available or folder._available()).versions)
         name = known_name(self.display)
         planned = replace(
             folder,
@@ -147,7 +143,6 @@ class Folder(WatchedSource):
             rules=rules,
             outputs=outputs,
             available=available,
-            has_one_reader=has_one_reader,
         )
         return planned, {name: "folder", **more} if more else name
 

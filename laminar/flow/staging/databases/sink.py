@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import pyarrow as pa
 
@@ -35,6 +36,12 @@ class DatabaseSink(StagedSink):
 
     def __str__(self) -> str:
         return str(self.table)
+
+    def with_version(self, column: str) -> Self:
+        """See :class:`.StagedSink`."""
+        sink, table = super().with_version(column), copy.copy(self.table)
+        table.changes = sink.changes
+        return replace(sink, table=table)
 
     def planned(self, *, resuming: bool) -> StagedSink:
         """Check that the database is reachable, and that the table matches the store."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -15,6 +16,9 @@ from laminar.io.read.parquet.facts import group_ranges
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.where.bounds import Known, bounds_of
 from laminar.state.snapshot import Json
+
+HELD_BYTES_MAX: Final = 16 << 20
+"""Up to this stored size, unread files hold the watermark until their end, and need no index."""
 
 
 class TimeIndex:
@@ -49,15 +53,20 @@ def logged_earliest(file: SourceFile, columns: Sequence[str]) -> int | None:
 
 def index_of_statistics(facts: FileFacts, columns: Sequence[str]) -> TimeIndex | None:
     """The index of a Parquet file, if every row group has a bound."""
-    if facts.source.format != "parquet" or not columns or not facts.pieces:
-        return None
-    ranges = group_ranges(facts, columns)
-    known = [(ranges[piece.index], facts.constants) for piece in facts.pieces]
-    bounds = _lower_bounds(facts.schema, columns, known)
+    bounds = earliest_of_pieces(facts, columns)
     if bounds is None:
         return None
     # A row group is known to be complete once the next one has begun.
     return TimeIndex((number + 1, 0, earliest) for number, earliest in enumerate(bounds))
+
+
+def earliest_of_pieces(facts: FileFacts, columns: Sequence[str]) -> list[int] | None:
+    """The bound of each row group of a Parquet file, if every one has a bound."""
+    if facts.source.format != "parquet" or not columns or not facts.pieces:
+        return None
+    ranges = group_ranges(facts, columns)
+    known = [(ranges[piece.index], facts.constants) for piece in facts.pieces]
+    return _lower_bounds(facts.schema, columns, known)
 
 
 def _lower_bounds(
