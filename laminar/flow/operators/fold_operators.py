@@ -67,8 +67,8 @@ class Running(Operator):
         groups = group(batch, self._reducer.state.by)
         lifetimes = self._expiry.refresh(batch, groups, watermarks, exact=False)
         if isinstance(self._reducer, DeduplicateReducer):
-            new = self._reducer.first_rows(batch, groups)
-            yield where(batch, new if lifetimes is None else new | lifetimes.expired)
+            expired = None if lifetimes is None else lifetimes.expired
+            yield where(batch, self._reducer.first_rows(batch, groups, expired))
         elif lifetimes is None or not lifetimes.expired.any():
             yield from self._update(batch)
         else:

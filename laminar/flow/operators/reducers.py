@@ -236,12 +236,18 @@ class DeduplicateReducer(Reducer):
         """See :class:`Reducer`."""
         return where(batch, self.first_rows(batch))
 
-    def first_rows(self, batch: pa.RecordBatch, groups: Groups | None = None) -> Flags:
-        """Add rows, of which ``groups`` may be known; returns which of them have a new key."""
+    def first_rows(
+        self, batch: pa.RecordBatch, groups: Groups | None = None, expired: Flags | None = None
+    ) -> Flags:
+        """Add rows, of which ``groups`` may be known; returns those with a new or expired key."""
         rows = batch.select(self.state.by)
         if self._time is not None:
             rows = rows.append_column(FIRST_AT, timestamps(times_of(batch, self._time)))
-        return _insert_new(self.state, rows, groups)
+        is_new = _insert_new(self.state, rows, groups)
+        if expired is None or not expired.any():
+            return is_new
+        self.state.put(where(rows, expired))
+        return is_new | expired
 
     def first_times(self, batch: pa.RecordBatch) -> Ints:
         """The time of each key's first row: the end of time if none, its start if not recorded."""

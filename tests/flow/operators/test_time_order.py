@@ -45,6 +45,13 @@ def test_with_a_ttl_only_a_repeat_within_the_life_of_its_key_may_be_late(late):
         test.send(rows(late))
 
 
+def test_a_late_row_before_the_second_life_of_a_key_is_no_repeat():
+    test = start(flow.read(LEFT).event_time("at").key_by("key").ttl(100).deduplicate())
+    test.send(rows(("a", 0), ("a", 105)))
+    with pytest.raises(InputError, match="lateness=2"):
+        test.send(rows(("a", 103)))
+
+
 def test_with_any_order_rows_neither_wait_nor_are_late():
     keyed = flow.read(LEFT).event_time("at", lateness=9).any_order().key_by("key")
     test = start(keyed.deduplicate(), splits=2)
