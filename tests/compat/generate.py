@@ -21,6 +21,7 @@ NAMES = (
     "fabric",
     "operators",
     "folder",
+    "ordered",
     "rolling",
     "unaligned",
     "shuffle",

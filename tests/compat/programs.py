@@ -10,6 +10,7 @@ import pickle
 import shutil
 import sqlite3
 import sys
+import threading
 from contextlib import closing, suppress
 from itertools import repeat, takewhile
 from pathlib import Path
@@ -128,6 +129,29 @@ def folder_job(folder, wrap=unchanged):
     rows = flow.read(wrap(flow.folder(folder / "in")))
     return (
         rows.key_by("name").fold(number, {"seen": pa.int64()}).write(flow.parquet(folder / "out"))
+    )
+
+
+def ordered_job(folder, is_stalled=False):
+    """Steps in event-time order. The second split has the early rows, and may be stalled."""
+
+    def rows(start, split):
+        batches = (EVENTS[:CHECKPOINTED_ROWS] if split else EVENTS[CHECKPOINTED_ROWS:]).to_batches(
+            2
+        )
+        yield from batches[start : 5 if split and is_stalled else None]
+        if split and is_stalled:
+            threading.Event().wait()
+
+    timed = flow.read(flow.batches(rows, splits=2)).event_time("ts", lateness=5)
+    seen = timed.key_by("name").fold(lambda _, batch: batch, {"unused": pa.int8()})
+    return flow.combine(
+        seen.key_by("name").at_end().aggregate(rows="count").write(flow.parquet(folder / "out")),
+        timed.key_by("name")
+        .ttl(60)
+        .deduplicate()
+        .write(flow.database(folder / "shop.db", "first")),
+        timed.write(flow.database(folder / "shop.db", "last", key="name")),
     )
 
 
@@ -274,7 +298,7 @@ def _write_input(path, table, **options):
     (pa.csv.write_csv if path.suffix == ".csv" else pq.write_table)(table, path, **options)
 
 
-def _run_until(job, folder, rows):
+def _run_until(job, folder, rows, every_s=30):
     reached = []
 
     def stop(progress):
@@ -285,7 +309,9 @@ def _run_until(job, folder, rows):
 
     # The first checkpoint must start after the rows are read, also on a loaded machine.
     with suppress(Stop):
-        flow.run(job, workers=2, store=folder / "state", checkpoint_every_s=30, on_progress=stop)
+        flow.run(
+            job, workers=2, store=folder / "state", checkpoint_every_s=every_s, on_progress=stop
+        )
         raise AssertionError("the job finished before it was interrupted")
 
 
@@ -304,6 +330,11 @@ def start_folder(folder):
     ((name, *_),) = record["transactions"].values()
     if not (pending := folder / f"out/.flow-{name}").exists():
         (folder / f"out/{name}.parquet").rename(pending)
+
+
+def start_ordered(folder):
+    """The checkpoint has the rows of the first split, which wait for the second."""
+    _run_until(ordered_job(folder, is_stalled=True), folder, ROWS - CHECKPOINTED_ROWS + 10, 5)
 
 
 def start_rolling(folder):

@@ -75,6 +75,18 @@ def test_every_operator_and_bounded_source_resumes(tmp_path, unpack):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", STAGING_RELEASES)
+def test_rows_that_waited_for_another_split_take_effect_in_order(tmp_path, commit):
+    job = programs.ordered_job(archives.unpack(commit, "ordered", tmp_path))
+    done = flow.run(job, workers=3, store=tmp_path / "state")
+    assert done.rows_read == programs.CHECKPOINTED_ROWS - 10
+    assert output(tmp_path) == expected("select name, count(*) from events group by name")
+    for table, function in (("first", "min"), ("last", "max")):
+        rows = sorted(programs.in_database(tmp_path, f"select name, n from {table}"))
+        assert rows == expected(f"select name, {function}(n) from events group by name")
+
+
+@pytest.mark.slow
 def test_a_watched_folder_a_fold_and_a_pending_parquet_commit_resume(tmp_path, unpack):
     def stop(progress):
         if len(output(tmp_path)) >= ROWS or progress.seconds > 60:
