@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -57,6 +57,18 @@ def new_schema(schema: pa.Schema) -> str:
         if comment := tag(field, b"comment"):
             entry["metadata"] = {"comment": comment.decode(errors="replace")}
     return json.dumps(described)
+
+
+def check_partitions(schema: pa.Schema, names: Collection[str]) -> None:
+    """Refuse binary partition columns: each file that ``deltalake`` writes corrupts their value."""
+    for field in schema:
+        kind = storage(field.type)
+        if field.name in names and (is_bytes(kind) or pa.types.is_fixed_size_binary(kind)):
+            raise OutputError(
+                f"column {field.name!r} is {field.type}, and a Delta table cannot keep binary "
+                "values or UUIDs in a partition column: use a table that is partitioned by "
+                "another column, such as one with the same values as text"
+            )
 
 
 def _storable(field: Field, path: str) -> Field:

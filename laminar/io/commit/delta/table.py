@@ -240,6 +240,7 @@ class DeltaTable:
     def _schema(self, schema: pa.Schema) -> Any:
         if self._table is not None:
             return self._table.schema()
+        delta_schema.check_partitions(schema, self._partition_by)
         return deltalake.Schema.from_json(delta_schema.new_schema(schema))
 
     def _create(self, schema: pa.Schema, actions: list[Any], properties: Any) -> None:
