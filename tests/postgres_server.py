@@ -45,6 +45,10 @@ class Postgres:
         self.crash()
         self._folder.cleanup()
 
+    @property
+    def pid(self):
+        return self._process.pid
+
     def url(self, database="postgres"):
         return f"postgresql://{USER}:{PASSWORD}@127.0.0.1:{self.port}/{database}"
 

@@ -74,7 +74,6 @@ class ToStagedSink:
             self._sink.accept(batch.schema, self._accepted)
             self._accepted = [batch.schema, *self._accepted[:15]]
         self._rows.write(batch)
-        self._counts["written"] += batch.num_rows
 
     @property
     def is_full(self) -> bool:
@@ -112,7 +111,9 @@ class ToStagedSink:
         epoch = self._epoch
         context = SinkContext(epoch.store, self._prefix, 0, len(epoch.nodes), epoch.number)
         identity = await anyio.to_thread.run_sync(context.identity)
-        committer = Committer(self._sink, self._backlog, self._log, epoch.number, identity)
+        committer = Committer(
+            self._sink, self._backlog, self._log, epoch.number, identity, self._counts
+        )
         while True:
             is_last, self._changed = self._completed == self._last_id, anyio.Event()
             while await anyio.to_thread.run_sync(committer.step):

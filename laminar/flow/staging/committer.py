@@ -7,9 +7,10 @@ target takes one of the two.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -38,6 +39,8 @@ class Committer:
     log: JobLog
     epoch: Epoch
     identity: str
+    counts: Counter[str] = field(default_factory=Counter)
+    """The rows that the target has committed are added to ``written``."""
 
     def step(self) -> bool:
         """Apply the next commit; False if the backlog is empty. Blocks."""
@@ -53,7 +56,9 @@ class Committer:
                 raise OutputError(f"a later epoch has taken over the commits to {self.sink}")
             chunks = partial(self._chunks, staged.parts)
             writer = writer_name(self.identity)
-            self.sink.apply(Commit(staged.id, applied.recorded, writer, self.epoch, chunks))
+            written = self.sink.apply(
+                Commit(staged.id, applied.recorded, writer, self.epoch, chunks)
+            )
         except NotFoundError as error:
             if self.backlog.applied().id > applied.id:  # a predecessor has finished this commit
                 return True
@@ -61,6 +66,7 @@ class Committer:
                 f"rows of a completed checkpoint for {self.sink} are lost ({error}): restore "
                 "them in the job's store"
             ) from error
+        self.counts["written"] += written
         self.backlog.mark_applied(staged.id)
         return True
 

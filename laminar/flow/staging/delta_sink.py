@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -14,7 +13,6 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.arrow.unifying import concat
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.connectors.output_check import OUTPUT_CHECK, Registration
@@ -30,6 +28,7 @@ from laminar.flow.staging.changes import (
     is_version,
     stored_columns,
 )
+from laminar.flow.staging.partial_changes import combined
 from laminar.flow.staging.rejections import RowError, converting, rejected_folder, write_rows
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.flow.staging.target_check import RecordingTable
@@ -44,9 +43,9 @@ from laminar.io.commit.tables import (
 from laminar.io.conversion.cast import cast as exact_cast
 from laminar.io.hive import check_folders
 from laminar.io.location import display_name, location
-from laminar.io.nested import leaf_arrays, leaves
+from laminar.io.nested import is_text, leaf_arrays, leaves
 from laminar.io.output_options import OutputOptions
-from laminar.io.schema import arranged, check_columns, conform
+from laminar.io.schema import check_columns
 from laminar.io.target import Target
 from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.parquet_writer import check_length
@@ -57,8 +56,6 @@ from laminar.support.paths import is_uri
 
 if TYPE_CHECKING:
     from laminar.io.commit.delta.table import DeltaTable
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,16 +78,12 @@ class KeyedDeltaSink(StagedSink):
         with table_errors(self.writing):
             if cast("DeltaTable", table).is_append_only:
                 raise OutputError(f"{self} is append-only: omit key, or unset delta.appendOnly")
+            self._check_partitions(table)
             _DeltaRecords(self, table).check(is_remote=is_uri(self.path))
         return replace(self, writing=table.writing)
 
     def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
         """Create a missing table, and check that it can hold such rows."""
-        if earlier and (differing := set(schema.names) ^ set(earlier[0].names)):
-            raise OutputError(
-                f"only some rows for {self} have the column {min(differing)!r}, and one merge "
-                "writes the same columns for all: return the same columns for every batch"
-            )
         table, stream = load_table(self.writing), f"the stream to {self}"
         schema = with_derived(schema, self.writing.derived, stream)
         check_columns(schema, self.writing.partition_by, stream)
@@ -100,9 +93,10 @@ class KeyedDeltaSink(StagedSink):
                 check_typed(columns, self)
                 check_folders(columns, self.writing.partition_by)
                 with_retries(self.path, partial(table.create, columns))
+            self._check_partitions(table)
             self._fit(schema, table)
 
-    def apply(self, commit: Commit) -> None:
+    def apply(self, commit: Commit) -> int:
         """Merge the last change of each key, unless the table has this commit."""
         from laminar.io.commit.delta.merge import Merge  # deltalake is an optional extra
 
@@ -114,9 +108,16 @@ class KeyedDeltaSink(StagedSink):
 
         with table_errors(self.writing):
             if not with_retries(self.path, is_due):
-                return
-            rows, changes = self._latest(commit, table), self.changes
-            merge = Merge(rows, changes.key, changes.version, changes.deleted, self.compression)
+                return 0
+            converted, written = self._converted_chunks(commit, table)
+            changes, markers = self.changes, {}
+            if len(converted) > 1:
+                rows, markers = combined(converted, changes)
+            else:
+                rows = next(iter(converted), pa.record_batch({}))
+            merge = Merge(
+                rows, changes.key, changes.version, changes.deleted, self.compression, markers
+            )
 
             def attempt() -> bool:
                 return not is_due() or table.merge(merge, commit.writer, commit.id)
@@ -126,10 +127,16 @@ class KeyedDeltaSink(StagedSink):
                     f"cannot commit to {self}: {COMMIT_ATTEMPTS_MAX} conflicts with other writers "
                     "of the same files; let them commit less often, and run the job again"
                 )
+        return written
 
     @cached_property
     def _table(self) -> DeltaTable:
         return cast("DeltaTable", load_table(self.writing))
+
+    def _check_partitions(self, table: Table) -> None:
+        from laminar.io.commit.delta.schema import check_partitions
+
+        check_partitions(table.schema_for(pa.schema([])), table.writing.partition_by)
 
     def _fit(self, schema: pa.Schema, table: Table) -> pa.Schema:
         """The columns of the table that rows of ``schema`` write."""
@@ -141,24 +148,24 @@ class KeyedDeltaSink(StagedSink):
             raise OutputError(f"the version column {version!r} of {self} must be a number or time")
         return pa.schema([wanted.field(name) for name in columns.names])
 
-    def _latest(self, commit: Commit, table: Table) -> pa.RecordBatch:
-        """The last change of each key, in the table's types."""
+    def _converted_chunks(self, commit: Commit, table: Table) -> tuple[list[pa.RecordBatch], int]:
+        """The last changes of each chunk in the table's types, and the number of accepted rows."""
         converted: list[pa.RecordBatch] = []
+        written = 0
 
         def convert(columns: pa.Schema, rows: pa.RecordBatch) -> None:
             converted.append(self.changes.latest(self._converted(rows, columns)))
 
+        def fold(columns: pa.Schema, name: str, keys: Any) -> Any:
+            kind = columns.field(name).type
+            return exact_cast(keys, kind) if is_text(keys.type) and not is_text(kind) else keys
+
         for number, chunk in enumerate(commit.chunks()):
             schema = with_derived(chunk.schema, self.writing.derived, f"the stream to {self}")
-            write_rows(self, commit, number, chunk, partial(convert, self._fit(schema, table)))
-        if len(converted) <= 1:
-            return next(iter(converted), pa.record_batch({}))
-        schema = pa.unify_schemas([rows.schema for rows in converted])
-        if any(rows.num_columns < len(schema) for rows in converted):  # workers have disagreed
-            _log.warning("%s: the columns that only some changes have are null in the others", self)
-        whole = concat([conform(arranged(rows, schema), schema) for rows in converted])
-        converted.clear()
-        return self.changes.latest(whole)
+            columns = self._fit(schema, table)
+            write = partial(convert, columns)
+            written += write_rows(self, commit, number, chunk, write, partial(fold, columns))
+        return converted, written
 
     def _converted(self, rows: pa.RecordBatch, columns: pa.Schema) -> pa.RecordBatch:
         """Raises :class:`RowError`. Only the key and the version of a deletion are converted."""
@@ -178,7 +185,7 @@ class KeyedDeltaSink(StagedSink):
                     check_years(array)
                 values.validate(full=True)
                 if field.name in self.writing.partition_by and field.type == pa.string():
-                    values = _partition_values(field.name, values)
+                    _check_partition_values(field.name, values)
             if values.null_count and (field.name in changes.key or not field.nullable):
                 raise RowError(f"column {field.name!r} needs a value, but would be null")
             arrays[field.name] = values if source is rows else values.take(positions)
@@ -187,11 +194,11 @@ class KeyedDeltaSink(StagedSink):
         return pa.record_batch(arrays)
 
 
-def _partition_values(name: str, values: Any) -> Any:
-    """Delta reads an empty partition value as null, so a merge must match and check it as one."""
-    for text in filter(None, pc.unique(values).to_pylist()):
+def _check_partition_values(name: str, values: Any) -> None:
+    for text in pc.unique(values).drop_null().to_pylist():
+        if not text:
+            raise ValueError("Delta would store an empty partition value as null")
         check_folder_name(f"{quote(name)}={quote(text, safe='')}")
-    return pc.if_else(pc.equal(values, pa.scalar("")), pa.scalar(None, pa.string()), values)
 
 
 class _DeltaRecords(RecordingTable):

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 import pyarrow as pa
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, InputError, OutputError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.operators.grouping import with_column
 from laminar.flow.staging.sink import Commit, StagedSink
-from laminar.io.schema import arranged, conform
+from laminar.io.schema import arranged, conform, without
 from laminar.io.schema_union import common_schema
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,6 +22,7 @@ class FunctionSink(StagedSink):
     """See :func:`for_each_batch`."""
 
     function: Callable[[pa.Table, int], object]
+    text_columns: tuple[str, ...] = ()
     kind: str = "for_each_batch"
 
     def __str__(self) -> str:
@@ -36,20 +35,26 @@ class FunctionSink(StagedSink):
     def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
         """Refuse columns that cannot be in one table with this worker's earlier ones."""
         try:
-            _common([*earlier, schema])
+            _common([without(columns, self.text_columns) for columns in (*earlier, schema)])
         except InputError as error:
             raise OutputError(f"the rows for {self} do not fit into one table: {error}") from None
 
-    def apply(self, commit: Commit) -> None:
+    def apply(self, commit: Commit) -> int:
         """Call the function with all rows."""
         chunks = list(commit.chunks())
-        # Workers may disagree. A failure would repeat in every run, whatever the user corrects.
-        for name in _conflicting_columns(chunks):
-            _log.warning("%s gets column %r as text, because its types differ", self, name)
+        for name in self.text_columns:
             chunks = [_with_text(chunk, name) for chunk in chunks]
+        # Workers may disagree. The rows are in a checkpoint, so a cast in the job comes too late.
+        if names := list(_conflicting_columns(chunks)):
+            raise OutputError(
+                f"the rows for {self} do not fit into one table, because the types of column "
+                f"{names[0]!r} differ: pass text_columns={[*self.text_columns, *names]} to "
+                "for_each_batch, and run the job again"
+            )
         schema = _common([chunk.schema for chunk in chunks])
         chunks = [conform(arranged(chunk, schema), schema) for chunk in chunks]
         self.function(pa.Table.from_batches(chunks, schema), commit.id)
+        return sum(map(len, chunks))
 
 
 def _common(schemas: Sequence[pa.Schema]) -> pa.Schema:
@@ -85,7 +90,10 @@ def _is_plain_function(function: object) -> bool:
     return not any(is_lazy(function) or is_lazy(type(function).__call__) for is_lazy in lazy)
 
 
-def for_each_batch(function: Callable[[pa.Table, int], object]) -> Sink:
+@checks_arguments()
+def for_each_batch(
+    function: Callable[[pa.Table, int], object], *, text_columns: str | Sequence[str] = ()
+) -> Sink:
     """Call ``function(rows, batch_id)`` with the rows of completed checkpoints, in order.
 
     ``rows`` is a ``pyarrow.Table`` with the rows of all workers, for one or more whole checkpoints.
@@ -94,9 +102,12 @@ def for_each_batch(function: Callable[[pa.Table, int], object]) -> Sink:
     rows, and skip a call whose id is not greater than the stored one.
 
     The function runs in a thread of one worker, and may block. If it raises, the job fails.
+    The job also fails if the batches of a call have no common type for a column, unless it is one
+    of the ``text_columns``, whose values the function gets as text.
     """
     if not _is_plain_function(function):
         raise ConfigError(
             f"for_each_batch takes a plain function(rows, batch_id), got {function!r}"
         )
-    return FunctionSink(function=function)
+    names = [text_columns] if isinstance(text_columns, str) else text_columns
+    return FunctionSink(function=function, text_columns=tuple(names))

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from laminar.arrow.unifying import concat
 from laminar.config.places import writable_place
 from laminar.errors import OutputError
 from laminar.flow.operators.grouping import Flags, Ints, group, where
+from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.location import display_name, location
 from laminar.io.read.sources import reason as reason_of
@@ -32,6 +34,9 @@ CONFLICT_RETRIES_MAX: Final = 8
 SHOWN_COLUMNS_MAX: Final = 4
 SHOWN_CHARS_MAX: Final = 100
 REASON_CHARS_MAX: Final = 500
+
+Fold: TypeAlias = Callable[[str, Any], Any]
+"""Maps the name and the values of a key column to values that are equal if the target says so."""
 
 _log = logging.getLogger(__name__)
 
@@ -64,13 +69,14 @@ def write_rows(
     number: int,
     rows: pa.RecordBatch,
     write: Callable[[pa.RecordBatch], None],
-) -> None:
-    """Write the chunk ``number`` of a commit, without the rows that the target rejects.
+    fold: Fold,
+) -> int:
+    """Write the chunk ``number`` of a commit, and return how many of its rows the target takes.
 
     ``write`` has no effect if it raises :class:`RowError`. It then gets each half of its rows.
     """
     reasons: dict[int, str] = {}
-    for position, reason in _rejections(sink, rows, write):
+    for position, reason in _rejections(sink, rows, write, fold):
         reasons[position] = reason[:REASON_CHARS_MAX]
         if sink.rejected is None:
             raise OutputError(
@@ -79,7 +85,7 @@ def write_rows(
                 "the job again"
             )
     if sink.rejected is None or not reasons:
-        return
+        return len(rows)
     positions = sorted(reasons)
     texts = pa.array([reasons[position] for position in positions], pa.string())
     name = f"{commit.id:012}-{number:04}-{commit.writer}.parquet"
@@ -89,27 +95,113 @@ def write_rows(
     _save(gather_rows(rows, np.array(positions)).append_column(column, texts), sink.rejected, name)
     first = _describe(sink, rows, positions[0], reasons[positions[0]])
     _log.warning("set %d rows aside in %s: %s", len(positions), _shown(sink.rejected), first)
+    return len(rows) - len(positions)
 
 
 def _rejections(
-    sink: StagedSink, rows: pa.RecordBatch, write: Callable[[pa.RecordBatch], None]
+    sink: StagedSink, rows: pa.RecordBatch, write: Callable[[pa.RecordBatch], None], fold: Fold
 ) -> Iterator[tuple[int, str]]:
-    is_complete = np.ones(len(rows), np.bool_)
-    for name, is_missing in sink.changes.missing_values(rows) if sink.changes else ():
-        for position in np.flatnonzero(is_missing & is_complete).tolist():
-            yield position, f"column {name!r} is null or NaN, and a key or version needs a value"
-        is_complete &= ~is_missing
-    if not is_complete.any():
+    changes, positions = sink.changes, np.arange(len(rows))
+    if changes:
+        is_usable = yield from _unusable(changes, rows, fold)
+        rows, positions = where(rows, is_usable), positions[is_usable]
+    if not len(rows):
         return
-    rows, positions = where(rows, is_complete), np.flatnonzero(is_complete)
     with suppress(RowError):  # the halves show the reasons
         write(rows)
         return
-    # An old change must not get into a later half than the delete that supersedes it.
-    if sink.changes and (order := sink.changes.order(rows)) is not None:
-        rows, positions = gather_rows(rows, order), positions[order]
-    for index, reason in _failures(sink, rows, write):
-        yield int(positions[index]), reason
+    if changes:
+        # An old change must not get into a later half than the delete that supersedes it.
+        if (order := changes.order(rows)) is not None:
+            rows, positions = gather_rows(rows, order), positions[order]
+        is_left = yield from _newest_first(changes, rows, positions, write)
+        rows, positions = where(rows, is_left), positions[is_left]
+    if len(rows):
+        for index, reason in _failures(sink, rows, write):
+            yield int(positions[index]), reason
+
+
+def _unusable(
+    changes: ChangeColumns, rows: pa.RecordBatch, fold: Fold
+) -> Generator[tuple[int, str], None, Flags]:
+    """Yield the rows whose key or version has no place in the order, and return the others."""
+    is_usable = np.ones(len(rows), np.bool_)
+    for name, is_missing in changes.missing_values(rows):
+        for position in np.flatnonzero(is_missing & is_usable).tolist():
+            yield position, f"column {name!r} is null or NaN, and a key or version needs a value"
+        is_usable &= ~is_missing
+    if is_usable.any():
+        keys, positions = (
+            where(rows.select(list(changes.key)), is_usable),
+            np.flatnonzero(is_usable),
+        )
+        for index, reason in _respelled(keys, fold):
+            is_usable[positions[index]] = False
+            yield int(positions[index]), reason
+    return is_usable
+
+
+def _newest_first(
+    changes: ChangeColumns,
+    rows: pa.RecordBatch,
+    positions: Ints,
+    write: Callable[[pa.RecordBatch], None],
+) -> Generator[tuple[int, str], None, Flags]:
+    """Write the last acceptable change of each key, and yield the ``positions`` of later ones.
+
+    Each key is written once, because every update of a row makes the next one in its transaction
+    slower. Earlier changes may resolve a conflict, so the first one ends this search. Returns the
+    rows that are then left.
+    """
+    keys = group(rows, changes.key).ids
+    by_key = np.argsort(keys, kind="stable")
+    is_same_key = keys[by_key[1:]] == keys[by_key[:-1]]
+    previous = np.full(len(rows), -1)
+    previous[by_key[1:][is_same_key]] = by_key[:-1][is_same_key]
+    tried = np.sort(by_key[np.append(~is_same_key, True)])
+    last_left = np.empty(len(tried), np.int64)
+    last_left[keys[tried]] = tried
+    while len(tried):
+        start = 0
+        for index, error in _halving(gather_rows(rows, tried), 0, write):
+            last_left[keys[tried[start:index]]] = -1
+            if isinstance(error, ConflictError):
+                return np.arange(len(rows)) <= last_left[keys]
+            row, start = tried[index], index + 1
+            last_left[keys[row]] = previous[row]
+            yield int(positions[row]), str(error)
+        last_left[keys[tried[start:]]] = -1
+        earlier = last_left[keys[tried]]
+        tried = np.sort(earlier[earlier >= 0])
+    return np.zeros(len(rows), np.bool_)
+
+
+def _respelled(keys: pa.RecordBatch, fold: Fold) -> Iterator[tuple[int, str]]:
+    """The keys that the target takes for an earlier, different one, or that it cannot parse.
+
+    Two spellings of a key may have passed different workers, so their order is unknown.
+    """
+    parts: list[pa.RecordBatch] = []
+
+    def fold_all(some: pa.RecordBatch) -> None:
+        columns = []
+        for name in some.schema.names:
+            with converting(name):
+                columns.append(fold(name, some[name]))
+        parts.append(pa.record_batch(columns, some.schema.names))
+
+    is_valid = np.ones(len(keys), np.bool_)
+    for index, error in _halving(keys, 0, fold_all):
+        is_valid[index] = False
+        yield index, str(error)
+    if not parts or parts[0].equals(keys):
+        return
+    names, positions = keys.schema.names, np.flatnonzero(is_valid)
+    equal, spellings = group(concat(parts), names), group(where(keys, is_valid), names).ids
+    first = equal.first[equal.ids]
+    for index in np.flatnonzero(spellings != spellings[first]).tolist():
+        other = ", ".join(repr(str(column[positions[first[index]]])) for column in keys.columns)
+        yield int(positions[index]), f"the table takes this key for {other}: use one spelling"
 
 
 def _failures(

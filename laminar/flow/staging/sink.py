@@ -67,8 +67,11 @@ class StagedSink(ABC):
         """
 
     @abstractmethod
-    def apply(self, commit: Commit) -> None:
-        """Apply the rows. After a failure, or in a stale committer, a commit is repeated."""
+    def apply(self, commit: Commit) -> int:
+        """Apply the rows, and return how many the target has taken in this call.
+
+        After a failure, or in a stale committer, a commit is repeated.
+        """
 
     def begin(self, *_: object) -> NoReturn:
         """Only a wrapper calls this method, and no committer would apply its rows."""

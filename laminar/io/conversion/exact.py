@@ -129,7 +129,7 @@ def doubles(text: Any) -> Any:
     digits = plain_digits(text)
     if digits is not None and digits.longest <= SAFE_DIGITS:
         return text.cast(pa.float64())
-    _require(text, compute.match_substring_regex(text, _FLOAT), _A_NUMBER)
+    check_numbers(text)
     values = text.cast(pa.float64())
     doubtful = compute.match_substring_regex(text, rf"[\d.]{{{SAFE_DIGITS + 1}}}|[eE][-+]?\d{{3}}")
     doubtful = compute.and_(doubtful, compute.not_equal(values.cast(pa.string()), text))
@@ -138,6 +138,11 @@ def doubles(text: Any) -> Any:
         if is_large or not double_keeps(number):
             raise pa.ArrowInvalid(f"a double would round {number}")
     return values
+
+
+def check_numbers(text: Any) -> None:
+    """Raise ``pyarrow.ArrowInvalid`` unless each value is a plain number, NaN or infinite."""
+    _require(text, pc.match_substring_regex(text, _FLOAT), _A_NUMBER)
 
 
 def double_keeps(number: str) -> bool:

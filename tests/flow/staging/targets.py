@@ -59,6 +59,10 @@ class Database:
     def rows(self):
         return sorted(self.execute("SELECT * FROM t"), key=repr)
 
+    def set(self, setting):
+        """Change a default of the PostgreSQL database, for later connections."""
+        self.execute(f"ALTER DATABASE {self.url.rpartition('/')[2]} SET {setting}")
+
     def create_strict(self):
         """A table of ``k`` and ``v``, which rejects a ``v`` that is null or above 32,767."""
         self.execute("CREATE TABLE t (k BIGINT PRIMARY KEY, v INT NOT NULL CHECK (v < 32768))")

@@ -4,6 +4,7 @@ import random
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
+import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from laminar import flow
 from laminar.errors import ConfigError, LaminarError, OutputError
 from laminar.flow.staging import committer, stored_parts
-from tests.flow.staging.targets import on_all
+from tests.flow.staging.targets import needs_postgres, on_all
 
 NAMES = ["", "a", "A", "a ", "o'b\\", '"; DROP TABLE t; --', "é\n,%s", "\\N", "z" * 300]
 
@@ -112,6 +113,99 @@ def test_columns_that_the_stream_lacks_keep_their_values(target, staging):
     staging.write(b=["c", "d"], k=[1, 2])
     staging.write(k=[2, 3])
     assert target.rows() == [(1, "a", "c"), (2, None, "d"), (3, None, None)]
+
+
+@on_all
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
+def test_a_change_keeps_the_columns_that_only_other_changes_have(target, staging, seed):
+    rng, version = random.Random(seed), "n" if seed % 2 else None
+    staging, model = staging(key="k", version=version), {0: {"k": 0, "n": 0, "a": 0, "b": [0]}}
+    staging.write(pa.RecordBatch.from_pylist([model[0]]))
+    schema = pa.schema({"k": "int64", "n": "int64", "a": "int64", "b": pa.list_(pa.int64())})
+    for _ in range(4):
+        batches = []
+        for number in sorted(rng.sample(range(40), 5)):
+            row = {"k": rng.randrange(3), "n": number, "a": rng.choice([None, number])}
+            row["b"] = [number]
+            names = ["k", "n", *rng.sample("ab", rng.randrange(3))]
+            batches.append(pa.RecordBatch.from_pylist([row], schema).select(names))
+            stored = model.setdefault(row["k"], dict.fromkeys(row) | {"n": 0})
+            if version is None or stored["n"] <= number:
+                stored.update({name: row[name] for name in names})
+        staging.checkpoint(*batches)
+        staging.commit()
+        found = [(*row[:3], str(row[3])) for row in target.rows()]
+        assert found == [(k, it["n"], it["a"], str(it["b"])) for k, it in sorted(model.items())]
+
+
+@on_all
+@pytest.mark.parametrize("zone", [None, "UTC", "America/New_York", "+05:45"])
+@pytest.mark.parametrize("unit", ["s", "ms", "us", "ns"])
+@pytest.mark.slow
+def test_a_timestamp_of_any_unit_and_zone_is_an_exact_version(target, staging, unit, zone):
+    rng, per_second = random.Random(unit), {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}[unit]
+    if target.kind == "postgres":
+        target.set("TimeZone = 'America/New_York'")
+    # Around 1970, and around the hour that New York's clocks repeat.
+    seconds = [0, 1_762_063_200 - 1800, 1_762_063_200, 1_762_063_200 + 1800]
+    step = max(1, per_second // 10**6)
+    counts = [second * per_second + it * step for second in seconds for it in (-1, 0, 1)]
+    staging, model = staging(key="k", version="at", deleted="gone"), {}
+    for label in range(4):
+        versions, gone = rng.choices(counts, k=60), [label == 3] * 60
+        at = pa.array(versions, pa.timestamp(unit, zone))
+        staging.write(k=range(60), label=[label] * 60, at=at, gone=gone)
+        for key, version in enumerate(versions):
+            model[key] = max(model.get(key, (version, label)), (version, label))
+        kept = {key: winner for key, (_, winner) in model.items() if winner != 3}
+        assert {row[0]: row[1] for row in target.rows()} == kept
+
+
+@pytest.mark.parametrize(
+    ("target", "declared", "first", "second"),
+    [
+        ("delta", None, "2025-01-02 09:00:00", "2025-01-02T09:00"),
+        ("sqlite", "TEXT COLLATE NOCASE", "Ada", "ada"),
+        ("sqlite", "TEXT COLLATE RTRIM", "a ", "a"),
+        *(
+            pytest.param("postgres", *case, marks=needs_postgres)
+            for case in [
+                ("uuid", "0" * 31 + "A", "00000000-0000-0000-0000-00000000000a"),
+                ("citext", "Ada", "ada"),
+                ("char(3)", "a ", "a"),
+                ("numeric", "1.50", "1.5"),
+                ("int", "5", "5.0"),
+                ("timestamptz", "2025-01-02T10:00+01:00", "2025-01-02T09:00Z"),
+            ]
+        ),
+    ],
+    indirect=["target"],
+)
+@pytest.mark.parametrize("gone", [False, True])
+def test_a_second_spelling_of_a_key_within_a_commit_is_rejected(
+    target, staging, tmp_path, declared, first, second, gone
+):
+    if declared is None:
+        deltalake.DeltaTable.create(target.path, pa.schema({"k": "timestamp[us]", "v": "int64"}))
+    else:
+        extension = "CREATE EXTENSION citext; " if declared == "citext" else ""
+        target.execute(f"{extension}CREATE TABLE t (k {declared} PRIMARY KEY, v INT)")
+    keys = pa.array([first, second, first], pa.string_view())
+    with pytest.raises(OutputError, match="use one spelling"):
+        staging(key="k", deleted="gone").write(k=keys, v=[1, 2, 3], gone=[False, gone, False])
+    staging(key="k", deleted="gone", rejected=tmp_path / "aside").commit()
+    assert [row[1] for row in target.rows()] == [3]
+    assert pq.read_table(tmp_path / "aside")["v"].to_pylist() == [2]
+
+
+@on_all
+def test_only_committed_rows_count_as_written(target, staging, tmp_path):
+    staged = staging(key="k", rejected=tmp_path / "aside")
+    staged.checkpoint(pa.record_batch({"k": [1, 1, None]}), pa.record_batch({"k": [2.0]}))
+    applying = staged.committer()
+    assert applying.step()
+    assert applying.counts["written"] == 3
 
 
 @on_all

@@ -127,7 +127,7 @@ def test_a_stale_committer_changes_nothing(target, staging, monkeypatch, later_c
         staging.commit()
         for _ in range(later_commits):
             staging.write(k=[1, 2], v=[2, 2], gone=[True, False])
-        apply(sink, commit._replace(chunks=lambda: iter(chunks)))
+        return apply(sink, commit._replace(chunks=lambda: iter(chunks)))
 
     monkeypatch.setattr(type(staging.sink), "apply", apply_after_the_successor)
     if later_commits:
@@ -187,12 +187,16 @@ def test_a_function_gets_one_table_for_batches_of_several_schemas(tmp_path):
 
 
 @pytest.mark.parametrize("other", ["text", 0.5])
-def test_types_on_which_workers_disagree_do_not_block_a_function(tmp_path, caplog, other):
+def test_types_on_which_workers_disagree_fail_until_text_is_asked_for(tmp_path, other):
     staging = Staging(flow.for_each_batch(calls := Calls()), tmp_path)
     staging.backlog.add(staging.prepare([numbers(2**60 + 1)], [pa.record_batch({"n": [other]})]))
+    with pytest.raises(OutputError, match=r"pass text_columns=\['n'\]"):
+        staging.commit()
+    staging.sink = flow.for_each_batch(calls, text_columns=["n"])
     staging.commit()
-    assert calls == [(2, [str(2**60 + 1), str(other)])]
-    assert "gets column 'n' as text" in caplog.text
+    staging.checkpoint(numbers(1), pa.record_batch({"n": ["a"]}))
+    staging.commit()
+    assert calls == [(2, [str(2**60 + 1), str(other)]), (3, ["1", "a"])]
 
 
 def test_a_commit_is_repeated_unchanged_if_a_predecessor_has_ended_during_its_choice(
@@ -233,5 +237,5 @@ class AsyncWriter:
 
 @pytest.mark.parametrize("function", [None, coroutine, generator, AsyncWriter()])
 def test_a_function_that_a_call_would_not_run_is_refused(function):
-    with pytest.raises(ConfigError, match="takes a plain function"):
+    with pytest.raises(ConfigError, match=r"takes a plain function|must be a function"):
         flow.for_each_batch(function)

@@ -12,7 +12,7 @@ import pyarrow as pa
 import pytest
 
 from laminar import flow
-from laminar.errors import ConfigError, LaminarError, OutputError
+from laminar.errors import ConfigError, LaminarError, NewerFormatError, OutputError
 from laminar.flow.staging.databases.table import SqlTable
 from laminar.storage.cloud import retries
 from tests.flow.staging.targets import POSTGRES, Staging, needs_postgres, on, on_databases, run
@@ -71,7 +71,7 @@ def test_values_arrive_unchanged(target, staging, key):
 
 @on(POSTGRES)
 def test_postgres_parses_values_as_the_types_of_its_columns(target, staging):
-    target.execute(f"ALTER DATABASE {target.url.rpartition('/')[2]} SET TimeZone = 'Asia/Tokyo'")
+    target.set("TimeZone = 'Asia/Tokyo'")
     target.execute(
         "CREATE TYPE mood AS ENUM ('glad'); CREATE TABLE t (k uuid PRIMARY KEY, mood mood, "
         "tags text[], doc jsonb, at timestamptz, note text, raw bytea, n int DEFAULT 4)"
@@ -79,8 +79,9 @@ def test_postgres_parses_values_as_the_types_of_its_columns(target, staging):
     row = {"mood": "glad", "tags": ['a"\\', None, "NULL"], "doc": '{"a": 1}', "at": NOON}
     row |= {"note": "é".encode(), "raw": "\\x00"}
     key = uuid.UUID(int=0xABC)
-    rows = [{"k": text, **row} for text in (str(key), str(key).upper())]
-    staging(key="k").write(pa.RecordBatch.from_pylist(rows))
+    staging = staging(key="k")
+    for text in (str(key), str(key).upper()):
+        staging.write(pa.RecordBatch.from_pylist([{"k": text, **row}]))
     at = NOON.replace(tzinfo=UTC)
     assert target.rows() == [(key, "glad", row["tags"], {"a": 1}, at, "é", b"\\x00", 4)]
 
@@ -96,7 +97,7 @@ def test_postgres_parses_values_as_the_types_of_its_columns(target, staging):
         *(
             pytest.param("postgres", *case, marks=needs_postgres)
             for case in [
-                ("int", [1.5], "column 'v': invalid input"),
+                ("int", [1.5], "column 'v': .*1.5"),
                 ("varchar(2)", ["abc"], "too long"),
                 ("text", ["a\0b"], "0x00"),
                 ("bigint REFERENCES t DEFERRABLE INITIALLY DEFERRED", [5], "foreign key"),
@@ -308,14 +309,7 @@ def test_a_key_can_take_the_unique_value_of_a_deleted_one(target, staging):
 @pytest.mark.parametrize(
     ("target", "statements", "value", "message"),
     [
-        ("sqlite", "TABLE t (k INT PRIMARY KEY, v INT, s STRING)", 1, "as other numbers"),
-        (
-            "sqlite",
-            "TABLE t (k INT PRIMARY KEY, v DECIMAL, s TEXT)",
-            Decimal(10**17),
-            "other numbers",
-        ),
-        ("sqlite", "TABLE t (k INT PRIMARY KEY, v REAL, s TEXT)", 1, "would round"),
+        ("sqlite", "TABLE t (k INT PRIMARY KEY, v, s TEXT)", Decimal(1), "would misorder"),
         *(
             (
                 "sqlite",
@@ -339,10 +333,8 @@ def test_a_key_can_take_the_unique_value_of_a_deleted_one(target, staging):
             )
             for table, declared, value, message in [
                 ("UNLOGGED TABLE", "int", 1, "SET LOGGED"),
-                ("TABLE", "date", NOON, "would round"),
-                ("TABLE", "timestamp(3)", NOON, "would round"),
-                ("TABLE", "numeric(9, 1)", Decimal("0.25"), "would round"),
-                ("TABLE", "float8", 1, "would round"),
+                ("TABLE", "time", NOON, "would misorder"),
+                ("TABLE", "bigint", NOON, "would misorder"),
                 ("TABLE", "int GENERATED ALWAYS AS (k) STORED", 1, "generated column"),
             ]
         ),
@@ -407,3 +399,36 @@ def test_a_key_whose_timestamps_gain_a_zone_is_refused(target, staging):
     with pytest.raises(OutputError, match=r"column 'k' .* changes its type"):
         staging(key="k").prepare(batches)
     assert target.rows() == []
+
+
+@on_databases
+def test_commit_records_without_a_version_are_continued(target, staging):
+    first = staging()
+    first.write(k=[1])
+    target.execute("DELETE FROM _laminar_commits WHERE table_name = ''")
+    first.write(k=[2])
+    first.sink = staging().sink
+    first.write(k=[3])
+    assert target.rows() == [(1,), (2,), (3,)]
+    assert ("", "format", 1) in target.execute("SELECT * FROM _laminar_commits")
+
+
+@on_databases
+def test_commit_records_of_a_newer_version_are_refused(target, staging):
+    running = staging()
+    running.write(k=[1])
+    target.execute("UPDATE _laminar_commits SET commit_id = 2 WHERE table_name = ''")
+    for use in (staging, lambda: running.write(k=[2])):
+        with pytest.raises(NewerFormatError, match="commit records format version 2"):
+            use()
+    assert target.rows() == [(1,)]
+
+
+@on("sqlite")
+def test_the_index_that_an_error_suggests_is_a_remedy(target, staging):
+    target.execute("CREATE TABLE t (k INT)")
+    with pytest.raises(OutputError) as caught:
+        staging(key="k").write(k=[1])
+    target.execute(str(caught.value).partition(": run ")[2])
+    staging(key="k").write(k=[1, 1])
+    assert target.rows() == [(1,)]

@@ -136,15 +136,12 @@ def test_a_key_that_cannot_be_a_partition_is_rejected(staging, value):
         staging(key="p", partition_by="p").write(p=["a", value], v=[1, 2])
 
 
-def test_an_empty_partition_value_is_null(target, staging):
-    staging(key="k", partition_by="p").write(k=[1], p=[""])
+def test_an_empty_partition_value_is_rejected(target, staging):
+    staging = staging(key="k", partition_by="p")
+    staging.write(k=[1], p=pa.nulls(1, pa.string()))
+    with pytest.raises(OutputError, match=r"k=2: .*empty partition value as null"):
+        staging.write(k=[2], p=[""])
     assert target.rows() == [(1, None)]
-
-
-def test_a_column_that_only_some_changes_have_is_refused(staging):
-    batches = [pa.record_batch({"k": [1], "a": [1]}), pa.record_batch({"k": [2]})]
-    with pytest.raises(OutputError, match=r"only some rows .* have the column 'a'"):
-        staging(key="k").prepare(batches)
 
 
 def test_an_append_only_table_is_refused(target, staging):

@@ -1,14 +1,15 @@
 """A table in PostgreSQL, through psycopg.
 
-Rows are sent with ``COPY`` as text, which the server parses as the types of the table's columns.
-Changes of keys pass through temporary tables.
+Rows are sent with ``COPY``, as the text of :mod:`.postgres_values`. Changes of keys pass through
+temporary tables, and so do the rows of a table that ``COPY`` cannot write.
 """
 
 from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
@@ -20,35 +21,56 @@ from psycopg.conninfo import conninfo_to_dict
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.staging.changes import ChangeColumns
-from laminar.flow.staging.databases.table import Connection, SqlTable, T, Types, Write, listed
-from laminar.flow.staging.databases.values import each_as_text, kind_of, nested_text, portable
-from laminar.flow.staging.rejections import ConflictError, RowError, converting
+from laminar.flow.staging.databases import postgres_catalog as catalog
+from laminar.flow.staging.databases.postgres_values import ColumnType, encoded, folded
+from laminar.flow.staging.databases.postgres_watchdog import watched
+from laminar.flow.staging.databases.table import (
+    Connection,
+    SqlTable,
+    T,
+    Types,
+    Write,
+    Writers,
+    listed,
+    quoted,
+)
+from laminar.flow.staging.databases.values import kind_of
+from laminar.flow.staging.rejections import ConflictError, Fold, RowError, converting
 from laminar.flow.staging.sink import Commit
 from laminar.storage.cloud.failures import Failure
 from laminar.storage.cloud.retries import mark_reached, with_retries
 
 COPIED_ROWS_MAX: Final = 16_384
 """The server parses so many rows while the next ones are encoded."""
+DEAD_ROWS_MAX: Final = 500
+"""Skipping so many rows of a temporary table costs less than truncating it."""
 NAME_BYTES_MAX: Final = 63
 
 _DEFAULTS: Final = {
     "connect_timeout": 10,
-    "keepalives_idle": 30,
+    "keepalives_idle": 15,
     "keepalives_interval": 10,
     "keepalives_count": 3,
     "fallback_application_name": "laminar",
 }
-"""Without keepalives, a commit would wait for hours for a server whose machine is lost."""
+"""Keepalives notice a connection that a server or a firewall has forgotten."""
 
 _TYPES: Final = {"bytes": "bytea", "json": "jsonb", "duration": "interval"}
 """The other kinds have the name of their type, or depend on the width."""
-_TRANSIENT: Final = ("08", "57P", "53300", "55P03", "40001", "40P01", "25006")
-"""SQLSTATEs: connections, shutdowns, locks and deadlocks, and a former primary after a failover."""
+_TRANSIENT: Final = ("08", "57P", "53300", "55P03", "57014", "40001", "40P01", "25006")
+"""SQLSTATEs: connections, shutdowns, timeouts, deadlocks, and a former primary after a failover."""
 _OF_A_ROW: Final = ("21", "22", "23", "44", "54000", "P0")
-"""SQLSTATEs: keys that only the server takes as equal, values, constraints, and triggers."""
+"""SQLSTATEs: values, constraints, and triggers."""
+_DENIED: Final = "42501"
+_TIMEOUTS: Final = ("statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout")
+"""A commit cannot be made smaller, so it would exceed one of these in each attempt."""
+_DURABLE: Final = (
+    "SELECT set_config('synchronous_commit', 'on', true) "
+    "WHERE current_setting('synchronous_commit') = 'off'"
+)
+"""The staged rows are deleted after the commit, so a crash of the server must not undo it."""
 _CONFLICTS: Final = ("23001", "23503", "23505", "23P01")
 """SQLSTATEs: foreign keys, and unique and exclusion constraints."""
-_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 6}
 
 
 class PostgresTable(SqlTable):
@@ -60,7 +82,9 @@ class PostgresTable(SqlTable):
     def __init__(self, url: str, names: Sequence[str], changes: ChangeColumns | None) -> None:
         names = names if len(names) > 1 else names[0].split(".", 1)
         if not all(0 < len(name.encode()) <= NAME_BYTES_MAX for name in names):
-            raise ConfigError(f"a name in PostgreSQL has 1 to {NAME_BYTES_MAX} bytes, got {names}")
+            raise ConfigError(
+                f"a name in PostgreSQL has 1 to {NAME_BYTES_MAX} bytes, got {names}: choose another"
+            )
         super().__init__(names, changes)
         self._settings = _DEFAULTS | _parsed(url) | {"client_encoding": "UTF8"}
         address = ":".join(
@@ -77,18 +101,24 @@ class PostgresTable(SqlTable):
         """See :class:`.SqlTable`."""
         super().prepare()
         self._is_reached = True  # workers get a copy, and so wait for an outage from the start
+        self._run(self._check_key)
+
+    def has_rows(self) -> bool:
+        """See :class:`.SharedOutput`. Row-level security may hide the rows."""
+        return self._run(partial(catalog.has_policies, table=self._table)) or super().has_rows()
+
+    def _connect(self, **replaced: Any) -> Connection:
+        # A raw cursor leaves the % in a name alone. Poolers may not keep prepared statements.
+        return psycopg.connect(
+            **(self._settings | replaced),
+            autocommit=True,
+            cursor_factory=psycopg.RawCursor,
+            prepare_threshold=None,
+        )
 
     def _run(self, work: Callable[[Connection], T]) -> T:
         def attempt() -> T:
-            settings: Any = self._settings
-            # A raw cursor leaves the % in a name alone. Poolers may not keep prepared statements.
-            connection = psycopg.connect(
-                **settings,
-                autocommit=True,
-                cursor_factory=psycopg.RawCursor,
-                prepare_threshold=None,
-            )
-            with closing(connection):
+            with closing(self._connect()) as connection, watched(connection, self._connect, self):
                 return work(connection)
 
         if self._is_reached:
@@ -96,15 +126,24 @@ class PostgresTable(SqlTable):
         try:
             return with_retries(self._place, attempt, _failure)
         except psycopg.Error as error:
+            reason = " ".join(str(error).split())
+            if error.sqlstate == _DENIED:
+                reason += ": grant the privileges that the guide 'Keeping a table current' lists"
             # The error of a failed connection refers to its settings, which have the password.
-            raise OutputError(f"cannot write to {self}: {' '.join(str(error).split())}") from None
+            raise OutputError(f"cannot write to {self}: {reason}") from None
 
     def _begin(self, connection: Connection, commit: Commit | None = None) -> None:
-        # A deferred constraint would fail the whole commit, without naming a row.
-        connection.execute(
-            "BEGIN ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL IMMEDIATE; "
-            "SET LOCAL TimeZone = 'UTC'"
-        )
+        timeouts = [*_TIMEOUTS]
+        if connection.info.server_version >= 170_000:
+            timeouts.append("transaction_timeout")
+        statements = [
+            "BEGIN ISOLATION LEVEL READ COMMITTED",
+            *(f"SET LOCAL {name} = 0" for name in timeouts),
+            # A deferred constraint would fail the whole commit, without naming a row.
+            "SET CONSTRAINTS ALL IMMEDIATE",
+            _DURABLE,
+        ]
+        connection.execute("; ".join(statements))
         if commit is not None:
             # An earlier committer may hold the locks although it is paused, or its machine is lost.
             name = f"{commit.writer}.{commit.epoch:012}"
@@ -119,15 +158,14 @@ class PostgresTable(SqlTable):
         connection.execute("SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", [lock])
 
     def _types(self, connection: Connection, table: str) -> Types:
-        query = (
-            "SELECT attname, CASE typbasetype WHEN 0 THEN format_type(atttypid, atttypmod) "
-            "ELSE format_type(typbasetype, typtypmod) END "
-            "FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid "
-            "WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
-        )
-        return dict(connection.execute(query, [table]).fetchall())
+        return catalog.column_types(connection, table)
 
     def _type_for(self, field: pa.Field[Any]) -> str:
+        if len(field.name.encode()) > NAME_BYTES_MAX:
+            raise OutputError(
+                f"column {field.name!r} does not fit {self}, because a name in PostgreSQL has at "
+                f"most {NAME_BYTES_MAX} bytes: rename the column in the stream"
+            )
         kind, type_ = kind_of(field), getattr(field.type, "storage_type", field.type)
         if kind == "integer":
             bits = type_.bit_width + pa.types.is_unsigned_integer(type_)
@@ -139,72 +177,149 @@ class PostgresTable(SqlTable):
         return _TYPES.get(kind, kind)
 
     def _check_table(self, connection: Connection, schema: pa.Schema, types: Types) -> None:
-        query = "SELECT 1 FROM pg_class WHERE oid = to_regclass($1) AND relpersistence = 'u'"
-        if connection.execute(query, [self._table]).fetchall():
+        for name in catalog.unlogged_parts(connection, self._table):
             raise OutputError(
-                f"{self} would lose its rows in a crash: run ALTER TABLE {self._table} SET LOGGED"
+                f"{self} would lose its rows in a crash: run ALTER TABLE {name} SET LOGGED"
             )
+        self._check_key(connection)
         if self.changes and (name := self.changes.version) is not None:
-            kind = schema.field(name).type
-            if not (pa.types.is_null(kind) or _keeps_order(kind, types[name])):
+            field = schema.field(name)
+            if field.type != pa.null() and not ColumnType.of(types[name]).orders(kind_of(field)):
                 raise self._unordered_version(self.changes)
+        for field in schema:
+            is_money = ColumnType.of(types[field.name]).name == "money"
+            if is_money and kind_of(field) != "text" and not catalog.has_decimal_point(connection):
+                raise OutputError(
+                    f"column {field.name!r} of {self} is money, whose locale has no decimal point: "
+                    "change its type to numeric"
+                )
 
-    def _writers(
-        self, connection: Connection, columns: Sequence[str], types: Types
-    ) -> tuple[Write, Write]:
-        if (changes := self.changes) is None:
-            append = partial(_copy, connection, self._table, types)
-            return append, append
+    def _check_key(self, connection: Connection) -> None:
+        """Refuse a table for which another unique index would be no remedy."""
+        if self.changes is None:
+            return
+        key = self.changes.key
+        for name in catalog.partition_columns(connection, self._table):
+            if name is None:
+                raise OutputError(
+                    f"{self} is partitioned by an expression, so it cannot have a unique index: "
+                    "partition it by columns of the key, or omit key"
+                )
+            if name not in key:
+                raise OutputError(
+                    f"{self} is partitioned by {name!r}, so each unique index must have that "
+                    "column: add it to key if its value never changes, or else write to a table "
+                    "that is partitioned by columns of the key"
+                )
+        for name in catalog.deferrable_constraints(connection, self._table, key):
+            raise OutputError(
+                f"an upsert into {self} cannot use its deferrable constraint: run ALTER TABLE "
+                f"{self._table} DROP CONSTRAINT {quoted(name)}, ADD UNIQUE ({listed(key)})"
+            )
 
-        def through_stage(names: Sequence[str], statement: Callable[[str], str]) -> Write:
+    def _unique_index(self, key: Sequence[str]) -> str:
+        return f"CREATE UNIQUE INDEX ON {self._table} ({listed(key)})"
+
+    def _fold(self, connection: Connection, types: Types) -> Fold:
+        return lambda name, keys: folded(keys, ColumnType.of(types[name]))
+
+    def _writers(self, connection: Connection, columns: Sequence[str], types: Types) -> Writers:
+        changes, table = self.changes, self._table
+        exact = changes.required if changes else ()  # rounding would merge keys or versions
+        wanted = {name: ColumnType.of(types[name], may_round=name not in exact) for name in columns}
+        if changes is None and catalog.takes_copy(connection, table):
+            append = partial(_copy, connection, table, wanted)
+            return Writers(append, append)
+        filled: Counter[str] = Counter()  # the rows of each stage, including dead ones
+
+        def through_stage(names: Sequence[str], apply: Callable[[Connection, str], None]) -> Write:
             stage = f"pg_temp.laminar_{secrets.token_hex(4)}"
             connection.execute(
                 f"CREATE TEMP TABLE {stage} ON COMMIT DROP AS SELECT {listed(names)} "
-                f"FROM {self._table} WITH NO DATA"
+                f"FROM {table} WITH NO DATA"
             )
 
             def write(rows: pa.RecordBatch) -> None:
-                _copy(connection, stage, types, rows)
-                connection.execute(f"{statement(stage)}; TRUNCATE {stage}")
+                filled[stage] += len(rows)
+                _copy(connection, stage, wanted, rows)
+                apply(connection, stage)
 
             return write
 
-        def insert(stage: str) -> str:
-            return (
-                f"INSERT INTO {self._table} AS stored ({listed(columns)}) OVERRIDING SYSTEM VALUE "
-                f"SELECT * FROM {stage} {self._on_conflict(columns)}"
-            )
+        def reset() -> None:
+            # Within a savepoint, each TRUNCATE would add a version of the table to the catalog,
+            # which all later statements of the transaction would have to skip.
+            if filled.total() > DEAD_ROWS_MAX:
+                connection.execute(f"TRUNCATE {', '.join(filled)}")
+                filled.clear()
+            elif filled:
+                connection.execute("; ".join(f"DELETE FROM {stage}" for stage in filled))
 
-        def delete(stage: str) -> str:
-            condition = self._is_deleted(changes, lambda name: f"change.{name}")
-            return f"DELETE FROM {self._table} AS stored USING {stage} AS change WHERE {condition}"
+        identities = [name for name in catalog.identities(connection, table) if name in columns]
+        insert = through_stage(columns, partial(self._insert, columns, identities))
+        if changes is None or changes.deleted is None:
+            return Writers(insert, insert, reset)
+        delete = partial(self._delete, changes, catalog.has_policies(connection, table))
+        return Writers(insert, through_stage(changes.required, delete), reset)
 
-        write = through_stage(columns, insert)
-        return write, through_stage(changes.required, delete) if changes.deleted else write
+    def _insert(
+        self, columns: Sequence[str], identities: Sequence[str], connection: Connection, stage: str
+    ) -> None:
+        """An insert can override the ``identities``, but an update cannot."""
+        changes = self.changes
+        for name in identities:
+            if changes is None or name in changes.key:
+                continue
+            differs = f"stored.{quoted(name)} IS DISTINCT FROM change.{quoted(name)}"
+            if self._replaces_any(changes, connection, stage, differs):
+                raise RowError(
+                    f"the identity column {name!r} has another value, which an update can change "
+                    f"only after ALTER TABLE {self._table} ALTER {quoted(name)} SET GENERATED BY "
+                    "DEFAULT"
+                )
+        connection.execute(
+            f"INSERT INTO {self._table} AS stored ({listed(columns)}) OVERRIDING SYSTEM VALUE "
+            f"SELECT * FROM {stage} {self._on_conflict(columns, identities)}"
+        )
+
+    def _delete(
+        self, changes: ChangeColumns, has_policies: bool, connection: Connection, stage: str
+    ) -> None:
+        condition = self._is_replaced(changes, lambda name: f"change.{name}")
+        connection.execute(
+            f"DELETE FROM {self._table} AS stored USING {stage} AS change WHERE {condition}"
+        )
+        # The server skips in silence the rows that a policy does not let the user delete.
+        if has_policies and self._replaces_any(changes, connection, stage):
+            raise RowError("no row-level security policy allows the user to delete it")
+
+    def _replaces_any(
+        self, changes: ChangeColumns, connection: Connection, stage: str, condition: str = "true"
+    ) -> bool:
+        """Whether a change in ``stage`` would replace a stored row, and meets ``condition``."""
+        is_replaced = self._is_replaced(changes, lambda name: f"change.{name}")
+        query = (
+            f"SELECT count(*) FROM {self._table} AS stored, {stage} AS change "
+            f"WHERE {is_replaced} AND {condition}"
+        )
+        return bool(connection.execute(query).fetchone()[0])
 
     def _rejection(self, error: Exception) -> RowError | None:
-        if not (isinstance(error, psycopg.Error) and (error.sqlstate or "").startswith(_OF_A_ROW)):
+        if not isinstance(error, psycopg.Error):
+            return None
+        # Messages are translated, and a policy has the SQLSTATE of a missing privilege.
+        state, function = error.sqlstate or "", error.diag.source_function
+        if state == "21000" and function == "ExecOnConflictUpdate":
+            raise OutputError(
+                f"{self} takes different keys of the stream as equal, and their order is unknown: "
+                "change the key columns to text with the default collation, and run the job again"
+            ) from None
+        if not (state.startswith(_OF_A_ROW) or function == "ExecWithCheckOptions"):
             return None
         column = re.search(r"line \d+, column (.+?): ", error.diag.context or "")
         place = f"column {column[1]!r}: " if column else ""
         kind = ConflictError if error.sqlstate in _CONFLICTS else RowError
         return kind(f"{place}{error.diag.message_primary}")
-
-
-def _keeps_order(kind: Any, declared: str) -> bool:
-    """Whether different versions stay different in a column of the type ``declared``."""
-    digits = re.search(r"(\d+)\)", declared)
-    if pa.types.is_temporal(kind):
-        if declared.startswith("timestamp"):
-            return not digits or int(digits[1]) >= _DIGITS[getattr(kind, "unit", "s")]
-        return declared == "date" and pa.types.is_date(kind)
-    if declared.startswith("numeric"):
-        return not digits or (
-            not pa.types.is_floating(kind) and int(digits[1]) >= getattr(kind, "scale", 0)
-        )
-    if declared in ("real", "double precision"):
-        return pa.types.is_floating(kind) and (declared != "real" or kind.bit_width < 64)
-    return declared in ("smallint", "integer", "bigint")  # they reject a fraction
 
 
 def _parsed(url: str) -> dict[str, Any]:
@@ -233,9 +348,13 @@ def _failure(error: Exception) -> Failure | None:
     return Failure.BUSY if error.sqlstate.startswith(_TRANSIENT) else None
 
 
-def _copy(connection: Connection, table: str, types: Types, rows: pa.RecordBatch) -> None:
-    names = rows.schema.names
-    columns = [_encoded(field, rows[field.name], types[field.name]) for field in rows.schema]
+def _copy(
+    connection: Connection, table: str, types: Mapping[str, ColumnType], rows: pa.RecordBatch
+) -> None:
+    names, columns = rows.schema.names, []
+    for name in names:
+        with converting(name):
+            columns.append(encoded(rows[name], types[name]))
     rows = pa.record_batch(columns, names)
     with connection.cursor().copy(
         f"COPY {table} ({listed(names)}) FROM STDIN (FORMAT csv)"
@@ -246,26 +365,3 @@ def _copy(connection: Connection, table: str, types: Types, rows: pa.RecordBatch
             options = csv.WriteOptions(include_header=False)
             csv.write_csv(rows.slice(start, COPIED_ROWS_MAX), text, options)
             copy.write(memoryview(text.getvalue()))
-
-
-def _encoded(field: pa.Field[Any], column: Any, declared: str) -> Any:
-    """Values whose text in a CSV file means the same in a column of the type ``declared``."""
-    kind = kind_of(field)
-    with converting(field.name):
-        if kind == "json" and declared.endswith("[]"):
-            return each_as_text(column, _array_literal)
-        values = portable(column, kind)
-        if declared == "bytea":
-            return each_as_text(values.cast(pa.large_binary()), lambda data: f"\\x{data.hex()}")
-        if kind == "duration":
-            return each_as_text(values.cast(pa.int64()), lambda count: f"{count} microseconds")
-        return values.cast(pa.large_string()) if kind == "bytes" else values
-
-
-def _array_literal(value: Any) -> str:
-    if isinstance(value, list):
-        return "{" + ",".join(map(_array_literal, value)) + "}"
-    if value is None:
-        return "NULL"
-    text = f"\\x{value.hex()}" if isinstance(value, bytes) else nested_text(value)
-    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

@@ -53,9 +53,9 @@ class DatabaseSink(StagedSink):
         """Create a missing table, and check that it has these columns."""
         self.table.accept(schema)
 
-    def apply(self, commit: Commit) -> None:
+    def apply(self, commit: Commit) -> int:
         """Write the rows and the job's progress in one transaction."""
-        self.table.apply(commit, partial(write_rows, self, commit))
+        return self.table.apply(commit, partial(write_rows, self, commit))
 
 
 @checks_arguments()

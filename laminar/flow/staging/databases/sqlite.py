@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import sqlite3
+import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import date
@@ -17,24 +19,25 @@ import pyarrow.compute as pc
 
 from laminar.errors import ConfigError, OutputError
 from laminar.flow.staging.changes import ChangeColumns
+from laminar.flow.staging.databases.sqlite_values import affinity_of, bound
 from laminar.flow.staging.databases.table import (
     Connection,
     SqlTable,
     T,
     Types,
-    Write,
+    Writers,
     listed,
     quoted,
 )
 from laminar.flow.staging.databases.values import kind_of, portable
-from laminar.flow.staging.rejections import ConflictError, RowError, converting
+from laminar.flow.staging.rejections import ConflictError, Fold, RowError, converting
 from laminar.flow.staging.sink import Commit
-from laminar.io.conversion.exact import SAFE_DIGITS
 from laminar.io.nested import is_text
-from laminar.storage.cloud.retries import PATIENCE_S
 
 BOUND_ROWS_MAX: Final = 8192
 """So many rows are Python objects at a time."""
+BUSY_TIMEOUT_S: Final = 3.0
+REPORT_INTERVAL_S: Final = 60.0
 
 _TYPES: Final = {
     "boolean": "INTEGER",
@@ -45,8 +48,12 @@ _TYPES: Final = {
 }
 """All other kinds are text."""
 _TIMES: Final = ("date", "timestamp")
-_NUMERIC: Final = re.compile(r"(?!$|ANY$|.*(CHAR|CLOB|TEXT|BLOB|DATE|TIME|JSON|UUID))")
-"""The declared types that turn text into numbers, except those meant for other text."""
+_COLLATIONS: Final[dict[str, Callable[[Any], Any]]] = {
+    "NOCASE": pc.ascii_lower,
+    "RTRIM": partial(pc.ascii_rtrim, characters=" "),
+}
+
+_log = logging.getLogger(__name__)
 
 
 class SqliteTable(SqlTable):
@@ -81,39 +88,47 @@ class SqliteTable(SqlTable):
     def _run(self, work: Callable[[Connection], T]) -> T:
         # Without mode=rw, a worker on a machine that lacks the file would create its own.
         uri = f"{Path(self.path).as_uri()}?mode=rw"
-        try:
-            connection = sqlite3.connect(uri, timeout=PATIENCE_S, isolation_level=None, uri=True)
-            with closing(connection):
-                return work(connection)
-        except sqlite3.Error as error:
-            raise OutputError(f"cannot write to {self}: {error}") from error
+        started = report_at = time.monotonic()
+        while True:
+            try:
+                connection = sqlite3.connect(uri, BUSY_TIMEOUT_S, isolation_level=None, uri=True)
+                with closing(connection):
+                    # The defaults depend on the build, and may lose a commit in a power failure.
+                    connection.execute("PRAGMA synchronous = EXTRA")
+                    connection.execute("PRAGMA fullfsync = ON")
+                    return work(connection)
+            except sqlite3.Error as error:
+                if not getattr(error, "sqlite_errorname", "").startswith("SQLITE_BUSY"):
+                    raise OutputError(f"cannot write to {self}: {error}") from error
+            if (now := time.monotonic()) >= max(report_at, started + BUSY_TIMEOUT_S):
+                report_at = now + REPORT_INTERVAL_S
+                _log.warning(
+                    "%s waits for a lock of another connection, after %.0f s", self, now - started
+                )
+            time.sleep(BUSY_TIMEOUT_S / 100)  # SQLite does not wait where that could deadlock
 
     def _begin(self, connection: Connection, commit: Commit | None = None) -> None:
         connection.execute("BEGIN IMMEDIATE")
 
     def _types(self, connection: Connection, table: str) -> Types:
-        return {row[1]: row[2] for row in connection.execute(f"PRAGMA table_info({table})")}
+        types = {row[1]: row[2] for row in connection.execute(f"PRAGMA table_info({table})")}
+        if "ANY" not in map(str.upper, types.values()):
+            return types
+        # In a strict table, ANY converts no value, as a column without a type.
+        is_strict = any(row[5] for row in connection.execute(f"PRAGMA table_list({table})"))
+        return {name: "" if is_strict and kind == "ANY" else kind for name, kind in types.items()}
 
     def _type_for(self, field: pa.Field[Any]) -> str:
         return _TYPES.get(kind_of(field), "TEXT")
 
     def _check_table(self, connection: Connection, schema: pa.Schema, types: Types) -> None:
         for field in schema:
-            kind, declared = kind_of(field), types[field.name].upper()
-            is_long_decimal = kind == "decimal" and field.type.precision > SAFE_DIGITS
-            if (is_text(field.type) or is_long_decimal) and _NUMERIC.match(declared):
-                raise OutputError(
-                    f"column {field.name!r} of {self} is {declared}, so SQLite would store some "
-                    "values as other numbers: cast the column to a number, or declare it as TEXT"
-                )
-            if self.changes and field.name == self.changes.version:
-                is_number = kind in ("integer", "float")
-                is_rounded = kind == "integer" and re.search("REAL|FLOA|DOUB", declared)
-                is_text_column = re.search("CHAR|CLOB|TEXT", declared)
-                if kind == "decimal" or is_rounded or (is_number and is_text_column):
+            kind, affinity = kind_of(field), affinity_of(types[field.name])
+            is_number = kind in ("integer", "float", "decimal")
+            if self.changes and field.name == self.changes.version and is_number:
+                if affinity == "TEXT" or (kind == "decimal" and affinity == "BLOB"):
                     raise self._unordered_version(self.changes)
-                if is_number:
-                    self._check_values(connection, field)
+                self._check_values(connection, field)
             if self.changes and field.name in self.changes.required and kind in _TIMES:
                 self._check_values(connection, field)
 
@@ -135,14 +150,45 @@ class SqliteTable(SqlTable):
             )
         self._forms[field.name] = example
 
-    def _writers(
-        self, connection: Connection, columns: Sequence[str], types: Types
-    ) -> tuple[Write, Write]:
-        condition = self._is_deleted(self.changes, lambda _: "?") if self.changes else ""
+    def _writers(self, connection: Connection, columns: Sequence[str], types: Types) -> Writers:
+        condition = self._is_replaced(self.changes, lambda _: "?") if self.changes else ""
         delete = f"DELETE FROM {self._table} AS stored WHERE {condition}"
-        insert, execute = self._insert(columns), partial(_execute, connection)
+        insert, execute = self._insert(columns), partial(self._execute, connection, types)
         connection.executemany(insert, [])  # an invalid statement must not count against a row
-        return partial(execute, insert), partial(execute, delete)
+        return Writers(partial(execute, insert), partial(execute, delete))
+
+    def _execute(
+        self, connection: Connection, types: Types, statement: str, rows: pa.RecordBatch
+    ) -> None:
+        key = self.changes.key if self.changes else ()
+        for start in range(0, len(rows), BOUND_ROWS_MAX):
+            some, columns = rows.slice(start, BOUND_ROWS_MAX), []
+            for field, column in zip(some.schema, some.columns, strict=True):
+                kind, name = kind_of(field), field.name
+                with converting(name):
+                    columns.append(bound(column, kind, types[name], is_key=name in key))
+            connection.executemany(statement, zip(*columns, strict=True))
+
+    def _fold(self, connection: Connection, types: Types) -> Fold:
+        query = (
+            "SELECT list.name, info.name, upper(info.coll) FROM pragma_index_list(?) AS list, "
+            'pragma_index_xinfo(list.name) AS info WHERE list."unique" AND info.key'
+        )
+        indexes: dict[str, dict[str, str]] = {}
+        for index, name, collation in connection.execute(query, [self._name]):
+            indexes.setdefault(index, {})[name] = collation
+        key = set(self.changes.key if self.changes else ())
+        collations = next((index for index in indexes.values() if index.keys() == key), {})
+
+        def fold(name: str, keys: Any) -> Any:
+            collate = _COLLATIONS.get(collations.get(name, ""))
+            return collate(portable(keys, "text")) if collate and is_text(keys.type) else keys
+
+        return fold
+
+    def _unique_index(self, key: Sequence[str]) -> str:
+        name = quoted("_".join([self._name, *key, "unique"]))
+        return f"CREATE UNIQUE INDEX {name} ON {self._table} ({listed(key)})"
 
     def _insert(self, columns: Sequence[str]) -> str:
         values = ", ".join("?" * len(columns))
@@ -166,25 +212,6 @@ def _form_of(field: pa.Field[Any]) -> tuple[object, str]:
     name = quoted(field.name)
     if kind_of(field) not in _TIMES:
         return 1, f"typeof({name}) IN ('text', 'blob')"
-    (example,) = _bound(field, pa.array([date(2025, 1, 31)]).cast(field.type))
+    (example,) = bound(pa.array([date(2025, 1, 31)]).cast(field.type), kind_of(field), "TEXT")
     pattern = re.sub(r"\d", "[0-9]", example)  # times are compared as text
     return example, f"{name} NOT GLOB '{pattern}'"
-
-
-def _execute(connection: Connection, statement: str, rows: pa.RecordBatch) -> None:
-    for start in range(0, len(rows), BOUND_ROWS_MAX):
-        some = rows.slice(start, BOUND_ROWS_MAX)
-        columns = map(_bound, some.schema, some.columns)
-        connection.executemany(statement, zip(*columns, strict=True))
-
-
-def _bound(field: pa.Field[Any], column: Any) -> list[Any]:
-    kind = kind_of(field)
-    with converting(field.name):
-        values = portable(column, kind)
-        if kind == "float" and pc.is_nan(values).true_count:
-            raise ValueError("SQLite would store NaN as null")
-        if kind in ("integer", "duration"):
-            values = values.cast(pa.int64())
-        items: list[Any] = values.to_pylist()
-        return items

@@ -7,10 +7,10 @@ committers of that writer take. Names are always quoted, and values are never pa
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, ClassVar, Final, TypeAlias, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, TypeAlias, TypeVar
 
 import pyarrow as pa
 
@@ -18,9 +18,10 @@ from laminar.errors import OutputError
 from laminar.flow.connectors.output_check import Registration
 from laminar.flow.operators.grouping import where
 from laminar.flow.staging.changes import ChangeColumns, check_typed, stored_columns
-from laminar.flow.staging.rejections import RowError
+from laminar.flow.staging.rejections import Fold, RowError
 from laminar.flow.staging.sink import Commit
 from laminar.flow.staging.target_check import RecordingTable
+from laminar.support.format_versions import check_version
 
 T = TypeVar("T")
 Connection: TypeAlias = Any
@@ -31,6 +32,21 @@ Types: TypeAlias = Mapping[str, str]
 
 PROGRESS: Final = "_laminar_commits"
 """By table, the last commit of each writer, and the registrations of jobs with the commit 0."""
+FORMAT: Final = 1
+_FORMAT_ROW: Final = ("", "format")
+"""The table name and the writer of the row whose commit id is the version of :data:`PROGRESS`.
+
+Every later version must keep this row. A table without it has version 1.
+"""
+
+
+class Writers(NamedTuple):
+    """The statements for rows with certain columns. No key occurs twice in their rows."""
+
+    insert: Write
+    delete: Write
+    reset: Callable[[], None] = lambda: None
+    """Called before each savepoint, within which the other two are called at most once."""
 
 
 class SqlTable(RecordingTable):
@@ -67,27 +83,41 @@ class SqlTable(RecordingTable):
         """Raise ``OutputError`` if the table would lose, confuse or misorder these columns."""
 
     @abstractmethod
-    def _writers(
-        self, connection: Connection, columns: Sequence[str], types: Types
-    ) -> tuple[Write, Write]:
-        """Functions that write rows with ``columns``, and delete keys. No key occurs twice."""
+    def _writers(self, connection: Connection, columns: Sequence[str], types: Types) -> Writers:
+        """Functions that write rows with ``columns``, and delete keys."""
+
+    @abstractmethod
+    def _fold(self, connection: Connection, types: Types) -> Fold:
+        """How the table compares keys."""
+
+    @abstractmethod
+    def _unique_index(self, key: Sequence[str]) -> str:
+        """The statement that creates a unique index."""
 
     @abstractmethod
     def _rejection(self, error: Exception) -> RowError | None:
         """The rejection, if the values of a row have caused ``error``."""
 
     def prepare(self) -> None:
-        """Create the table of progress, unless it exists."""
+        """Create the table of progress unless it exists, and check and record its version."""
 
         def create(connection: Connection) -> None:
-            if not self._types(connection, self._progress):  # else no privilege is needed
-                self._begin(connection)
+            exists = bool(self._types(connection, self._progress))
+            if exists and self._checked_version(connection):
+                return
+            self._begin(connection)
+            if not exists:  # else no privilege is needed
                 connection.execute(
                     f"CREATE TABLE IF NOT EXISTS {self._progress} (table_name TEXT NOT NULL, "
                     "writer TEXT NOT NULL, commit_id BIGINT NOT NULL, "
                     "PRIMARY KEY (table_name, writer))"
                 )
-                connection.execute("COMMIT")
+            connection.execute(
+                f"INSERT INTO {self._progress} VALUES ({', '.join(self.placeholders)}) "
+                "ON CONFLICT DO NOTHING",
+                [*_FORMAT_ROW, FORMAT],
+            )
+            connection.execute("COMMIT")
 
         self._run(create)
 
@@ -102,7 +132,7 @@ class SqlTable(RecordingTable):
             self._check_table(connection, pa.schema(map(schema.field, columns)), types)
             connection.execute("BEGIN")  # it is never committed
             try:
-                insert, _ = self._writers(connection, columns, types)
+                insert = self._writers(connection, columns, types).insert
                 insert(pa.RecordBatch.from_pylist([], schema).select(list(columns)))
             except Exception as error:
                 if self.changes and "ON CONFLICT" in str(error):
@@ -112,25 +142,31 @@ class SqlTable(RecordingTable):
         self._run(accept)
 
     def apply(
-        self, commit: Commit, write_chunk: Callable[[int, pa.RecordBatch, Write], None]
-    ) -> None:
-        """``write_chunk`` passes a numbered chunk to a function that may reject its rows."""
+        self, commit: Commit, write_chunk: Callable[[int, pa.RecordBatch, Write, Fold], int]
+    ) -> int:
+        """``write_chunk`` passes a numbered chunk to a function that may reject its rows.
+
+        Returns the sum of its results, each of which counts once if the transaction is repeated.
+        """
+        written: dict[int, int] = {}
 
         def apply(connection: Connection) -> None:
             self._begin(connection, commit)
             if commit.is_due(self._recorded(connection, commit.writer), self):
                 types = self._types(connection, self._table)
-                writers: dict[tuple[str, ...], tuple[Write, Write]] = {}
+                fold = self._fold(connection, types)
+                writers: dict[tuple[str, ...], Writers] = {}
                 for number, chunk in enumerate(commit.chunks()):
                     columns = self._columns(chunk.schema, types)
                     if columns not in writers:
                         writers[columns] = self._writers(connection, columns, types)
-                    write = partial(self._write, connection, columns, *writers[columns])
-                    write_chunk(number, chunk, write)
+                    write = partial(self._write, connection, columns, writers[columns])
+                    written[number] = write_chunk(number, chunk, write, fold)
                 self._record(connection, commit.writer, commit.id)
             connection.execute("COMMIT")
 
         self._run(apply)
+        return sum(written.values())
 
     def recorded(self, writer: str) -> int:
         """See :class:`.RecordingTable`."""
@@ -161,20 +197,20 @@ class SqlTable(RecordingTable):
 
         self._run(register)
 
-    def _on_conflict(self, columns: Sequence[str]) -> str:
-        """The end of an ``INSERT`` into the table under the alias ``stored``."""
+    def _on_conflict(self, columns: Sequence[str], fixed: Collection[str] = ()) -> str:
+        """The end of an ``INSERT`` under the alias ``stored``, which updates no ``fixed`` one."""
         if self.changes is None:
             return ""
         key = self.changes.key
-        others = [quoted(name) for name in columns if name not in key]
+        others = [quoted(name) for name in columns if name not in (*key, *fixed)]
         if not others:
             return f"ON CONFLICT ({listed(key)}) DO NOTHING"
         assignments = ", ".join(f"{name} = excluded.{name}" for name in others)
         is_newer = self._is_newer(lambda name: f"excluded.{name}")
         return f"ON CONFLICT ({listed(key)}) DO UPDATE SET {assignments} WHERE {is_newer}"
 
-    def _is_deleted(self, changes: ChangeColumns, value_of: Callable[[str], str]) -> str:
-        """Whether a change deletes the row ``stored``. It has the key, and then the version."""
+    def _is_replaced(self, changes: ChangeColumns, value_of: Callable[[str], str]) -> str:
+        """Whether a change replaces the row ``stored``. It has the key, and then the version."""
         matches = [f"stored.{name} = {value_of(name)}" for name in map(quoted, changes.key)]
         return " AND ".join([*matches, self._is_newer(value_of)])
 
@@ -185,15 +221,12 @@ class SqlTable(RecordingTable):
         return f"(stored.{name} IS NULL OR stored.{name} <= {value_of(name)})"
 
     def _write(
-        self,
-        connection: Connection,
-        columns: Sequence[str],
-        insert: Write,
-        delete: Write,
-        rows: pa.RecordBatch,
+        self, connection: Connection, columns: Sequence[str], writers: Writers, rows: pa.RecordBatch
     ) -> None:
         if self.changes is not None:
             rows = self.changes.latest(rows, by_key=True)
+        insert, delete, reset = writers
+        reset()
         with self._all_or_nothing(connection):
             if self.changes is None or not (is_deletion := self.changes.deletions(rows)).any():
                 insert(rows.select(list(columns)))
@@ -249,7 +282,19 @@ class SqlTable(RecordingTable):
         exists = bool(self._types(connection, self._table))
         return self._entries(connection).get(writer, 0) if exists else 0
 
+    def _checked_version(self, connection: Connection) -> int | None:
+        first, second, _ = self.placeholders
+        query = (
+            f"SELECT commit_id FROM {self._progress} WHERE table_name = {first} AND "
+            f"writer = {second}"
+        )
+        for (version,) in connection.execute(query, _FORMAT_ROW).fetchall():
+            check_version("commit records", f"{PROGRESS} beside {self}", version, FORMAT)
+            return int(version)
+        return None
+
     def _entries(self, connection: Connection) -> dict[str, int]:
+        self._checked_version(connection)
         query = f"SELECT writer, commit_id FROM {self._progress} WHERE table_name = "
         return dict(connection.execute(query + self.placeholders[0], [self._name]).fetchall())
 
@@ -269,13 +314,12 @@ class SqlTable(RecordingTable):
     def _no_unique_key(self, changes: ChangeColumns) -> OutputError:
         return OutputError(
             f"{self} has no primary key or unique index on just the key: run "
-            f"CREATE UNIQUE INDEX {quoted(self._name + '_key')} ON {self._table} "
-            f"({listed(changes.key)})"
+            f"{self._unique_index(changes.key)}"
         )
 
     def _unordered_version(self, changes: ChangeColumns) -> OutputError:
         return OutputError(
-            f"{self} would round the versions in {changes.version!r}, or compare them as text: "
+            f"{self} would misorder the versions in {changes.version!r}, or compare them as text: "
             "use the same integer, date or timestamp type in the stream and in the table"
         )
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.errors import OutputError
 from laminar.flow.staging.changes import check_years
@@ -27,7 +28,12 @@ _KINDS: Final[dict[str, Callable[[Any], bool]]] = {
     "duration": _TYPES.is_duration,
     "json": lambda kind: is_list(kind) or _TYPES.is_struct(kind) or _TYPES.is_map(kind),
 }
-_EXACT: Final = {"date": pa.date32(), "time": pa.time64("us"), "duration": pa.duration("us")}
+_EXACT: Final = {
+    "date": pa.date32(),
+    "time": pa.time64("us"),
+    "timestamp": pa.timestamp("us"),
+    "duration": pa.duration("us"),
+}
 
 
 def kind_of(field: pa.Field[Any]) -> str:
@@ -52,14 +58,21 @@ def portable(values: Any, kind: str) -> Any:
     values = getattr(values, "storage", values)
     if kind == "json":
         return each_as_text(values, _as_json)
-    check_years(values)
-    if kind == "timestamp":
-        values = values.cast(pa.timestamp("us", values.type.tz and "UTC"))
-    elif kind in _EXACT:
+    has_zone = kind == "timestamp" and values.type.tz
+    if kind in _EXACT:
         values = values.cast(_EXACT[kind])
+    check_years(values)
+    if has_zone:
+        return joined(values, "Z")
     if kind in ("boolean", "integer", "float", "duration"):
         return values.cast(pa.float32()) if values.type == pa.float16() else values
     return values.cast(pa.large_binary() if kind == "bytes" else pa.large_string())
+
+
+def joined(*parts: Any) -> Any:
+    """Concatenate the text of columns and constants, row by row."""
+    texts = [pa.scalar(part) if isinstance(part, str) else part for part in (*parts, "")]
+    return pc.binary_join_element_wise(*(text.cast(pa.large_string()) for text in texts))
 
 
 def each_as_text(values: Any, text_of: Callable[[Any], str]) -> Any:
@@ -68,12 +81,10 @@ def each_as_text(values: Any, text_of: Callable[[Any], str]) -> Any:
     return pa.array([None if item is None else text_of(item) for item in items], pa.large_string())
 
 
-def nested_text(value: Any) -> str:
+def _nested_text(value: Any) -> str:
     """The text of a value within a list or a struct."""
-    if isinstance(value, dict):
-        return _as_json(value)
     return b64encode(value).decode() if isinstance(value, bytes) else str(value)
 
 
 def _as_json(value: Any) -> str:
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=nested_text)
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_nested_text)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 import deltalake
@@ -26,6 +26,11 @@ class Merge(NamedTuple):
     deleted: str | None
     """A boolean column without nulls, which the table need not have."""
     compression: str
+    markers: Mapping[str, str]
+    """For each column that only some changes have, another one that is null in the other rows.
+
+    With ``version``, a marker has the version of that column's value.
+    """
 
     def execute(self, table: Any, properties: Any) -> None:
         """Merge into a ``deltalake.DeltaTable``. It gets no new version if no row changes."""
@@ -41,8 +46,7 @@ class Merge(NamedTuple):
         )
         is_newer = is_kept = None
         if self.version is not None:
-            name = _quoted(self.version)
-            is_newer = f"(stored.{name} IS NULL OR stored.{name} <= change.{name})"
+            is_newer = _is_newer(self.version, self.version)
         if self.deleted is not None:
             is_deleted = f"change.{_quoted(self.deleted)}"
             is_kept = f"NOT {is_deleted}"
@@ -50,9 +54,17 @@ class Merge(NamedTuple):
         in_table = {field.name for field in table.schema().fields}
         columns = [_quoted(name) for name in self.rows.schema.names if name in in_table]
         values = {name: f"change.{name}" for name in columns}
-        merger.when_matched_update(values, is_newer).when_not_matched_insert(
+        updates = values | {_quoted(name): self._partial_update(name) for name in self.markers}
+        merger.when_matched_update(updates, is_newer).when_not_matched_insert(
             values, is_kept
         ).execute()
+
+    def _partial_update(self, name: str) -> str:
+        column, marker = _quoted(name), self.markers[name]
+        has_value = f"change.{_quoted(marker)} IS NOT NULL"
+        if self.version is not None:
+            has_value += f" AND {_is_newer(self.version, marker)}"
+        return f"CASE WHEN {has_value} THEN change.{column} ELSE stored.{column} END"
 
     def _bounds(self) -> Iterator[str]:
         """Conditions that skip files. ``deltalake`` derives none from a streamed source."""
@@ -60,6 +72,11 @@ class Merge(NamedTuple):
             bounds = _literal_bounds(self.rows[name])
             for operator, literal in zip((">=", "<="), bounds, strict=False):
                 yield f"stored.{_quoted(name)} {operator} {literal}"
+
+
+def _is_newer(version: str, of_change: str) -> str:
+    stored = f"stored.{_quoted(version)}"
+    return f"({stored} IS NULL OR {stored} <= change.{_quoted(of_change)})"
 
 
 def _literal_bounds(values: Any) -> list[str]:
