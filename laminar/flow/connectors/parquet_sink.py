@@ -53,7 +53,7 @@ from laminar.flow.connectors.output_check import (
 from laminar.flow.connectors.output_types import REMEDY, OutputTypes, published_files
 from laminar.flow.connectors.prepared_files import Prepared, epoch_of, in_order, recoveries
 from laminar.flow.connectors.sinks import Sink, Transaction
-from laminar.io.commit.delta.schema import delta_partition
+from laminar.io.commit.delta.schema import check_exact_partition
 from laminar.io.dialects.categories import widened
 from laminar.io.dialects.metadata import for_file
 from laminar.io.hive import check_folders
@@ -383,7 +383,7 @@ class FileTransaction:
             self._close()
             for segment, schema in self._segments:
                 if self._sink.kind == "delta":  # fail before the checkpoint, not in its commit
-                    delta_partition(segment.folder, schema)
+                    check_exact_partition(segment.folder, schema)
                 self._policy.add(segment, schema, self._since_s)
             for segments in self._policy.take_rolled(now_s):
                 if len(segments) == 1:

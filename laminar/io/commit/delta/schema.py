@@ -123,6 +123,17 @@ def delta_partition(path: str, schema: pa.Schema) -> dict[str, str | None]:
     return values
 
 
+def check_exact_partition(path: str, schema: pa.Schema) -> None:
+    """Raise :class:`~laminar.errors.OutputError` unless the log keeps the values in ``path``."""
+    delta_partition(path, schema)
+    for name, text in keys_of(path):
+        if text == "":
+            raise OutputError(
+                f"the partition column {name!r} has an empty text, which Delta would store as "
+                "null: replace it with null or another text"
+            )
+
+
 def partition_value(text: str | None, kind: pa.DataType) -> str | None:
     """A value that Arrow has formatted, as the log spells it."""
     is_instant = getattr(kind, "tz", None)
