@@ -41,6 +41,7 @@ OTHER_PRODUCTS = {
     "DataFusion and DuckDB": "arrow_typeof query_table regexp_matches try_cast file_type=",
     "Dask and Ray": "--resources Client.upload_file distributed.comm.timeouts.tcp runtime_env",
     "Delta and Iceberg": "convert_to_deltalake remove_orphan_files PYICEBERG_CATALOG__PROD__URI",
+    "PostgreSQL": "pg_terminate_backend synchronous_commit",
     "others": "copy= region= datasets.load_dataset df.repartition RESET_STREAM "
     "STOP_SENDING queued.max.messages.kbytes",
 }
