@@ -41,6 +41,7 @@ from laminar.io.commit.tables import (
     table_errors,
 )
 from laminar.io.conversion.cast import cast as exact_cast
+from laminar.io.conversion.messages import convert
 from laminar.io.hive import check_folders
 from laminar.io.location import display_name, location
 from laminar.io.nested import is_text, leaf_arrays, leaves
@@ -110,11 +111,8 @@ class KeyedDeltaSink(StagedSink):
             if not with_retries(self.path, is_due):
                 return 0
             converted, written = self._converted_chunks(commit, table)
-            changes, markers = self.changes, {}
-            if len(converted) > 1:
-                rows, markers = combined(converted, changes)
-            else:
-                rows = next(iter(converted), pa.record_batch({}))
+            changes = self.changes
+            rows, markers = combined(converted, changes)
             merge = Merge(
                 rows, changes.key, changes.version, changes.deleted, self.compression, markers
             )
@@ -153,7 +151,7 @@ class KeyedDeltaSink(StagedSink):
         converted: list[pa.RecordBatch] = []
         written = 0
 
-        def convert(columns: pa.Schema, rows: pa.RecordBatch) -> None:
+        def collect(columns: pa.Schema, rows: pa.RecordBatch) -> None:
             converted.append(self.changes.latest(self._converted(rows, columns)))
 
         def fold(columns: pa.Schema, name: str, keys: Any) -> Any:
@@ -163,7 +161,7 @@ class KeyedDeltaSink(StagedSink):
         for number, chunk in enumerate(commit.chunks()):
             schema = with_derived(chunk.schema, self.writing.derived, f"the stream to {self}")
             columns = self._fit(schema, table)
-            write = partial(convert, columns)
+            write = partial(collect, columns)
             written += write_rows(self, commit, number, chunk, write, partial(fold, columns))
         return converted, written
 
@@ -179,7 +177,7 @@ class KeyedDeltaSink(StagedSink):
         for field in columns:
             source = rows if field.name in changes.required else kept
             with converting(field.name):
-                values = exact_cast(source[field.name], field.type)
+                values = _in_type(source[field.name], field.type)
                 for leaf, array in zip(leaves([field]), leaf_arrays([values]), strict=True):
                     check_length(leaf, array)
                     check_years(array)
@@ -192,6 +190,12 @@ class KeyedDeltaSink(StagedSink):
         if changes.deleted is not None:
             arrays[changes.deleted] = pa.array(is_deletion)
         return pa.record_batch(arrays)
+
+
+def _in_type(values: Any, kind: pa.DataType) -> Any:
+    if pa.types.is_integer(values.type) and pa.types.is_floating(kind):
+        return convert(values, kind)  # a cast refuses all large integers, even those that fit
+    return exact_cast(values, kind)
 
 
 def _check_partition_values(name: str, values: Any) -> None:

@@ -23,9 +23,12 @@ def combined(
 ) -> tuple[pa.RecordBatch, dict[str, str]]:
     """The last change of each key, and an added column for each one that some ``batches`` lack.
 
-    The added column has the version of the change that gave the value, or true without versions.
-    It is null if no change gave one. The list is emptied, so that its rows are not in memory twice.
+    Each batch has a key at most once. The added column has the version of the change that gave
+    the value, or true without versions, and is null if no change gave one. The list is emptied, so
+    that its rows are not in memory twice.
     """
+    if len(batches) <= 1:
+        return batches.pop() if batches else pa.record_batch({}), {}
     schema = pa.unify_schemas([rows.schema for rows in batches])
     whole = concat([conform(arranged(rows, schema), schema) for rows in batches])
     sizes, columns = list(map(len, batches)), [set(rows.schema.names) for rows in batches]

@@ -23,6 +23,7 @@ from laminar.flow.operators.grouping import Flags, Ints, group, where
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.location import display_name, location
+from laminar.io.nested import is_text
 from laminar.io.read.sources import reason as reason_of
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.partition.gather import gather_rows
@@ -101,15 +102,15 @@ def write_rows(
 def _rejections(
     sink: StagedSink, rows: pa.RecordBatch, write: Callable[[pa.RecordBatch], None], fold: Fold
 ) -> Iterator[tuple[int, str]]:
-    changes, positions = sink.changes, np.arange(len(rows))
-    if changes:
-        is_usable = yield from _unusable(changes, rows, fold)
-        rows, positions = where(rows, is_usable), positions[is_usable]
+    changes = sink.changes
+    is_usable = (yield from _unusable(changes, rows, fold)) if changes else np.ones(len(rows), bool)
+    rows = where(rows, is_usable)
     if not len(rows):
         return
     with suppress(RowError):  # the halves show the reasons
         write(rows)
         return
+    positions = np.flatnonzero(is_usable)
     if changes:
         # An old change must not get into a later half than the delete that supersedes it.
         if (order := changes.order(rows)) is not None:
@@ -130,11 +131,9 @@ def _unusable(
         for position in np.flatnonzero(is_missing & is_usable).tolist():
             yield position, f"column {name!r} is null or NaN, and a key or version needs a value"
         is_usable &= ~is_missing
-    if is_usable.any():
-        keys, positions = (
-            where(rows.select(list(changes.key)), is_usable),
-            np.flatnonzero(is_usable),
-        )
+    keys = where(rows.select(list(changes.key)), is_usable)
+    if len(keys) and any(is_text(kind) for kind in keys.schema.types):
+        positions = np.flatnonzero(is_usable)
         for index, reason in _respelled(keys, fold):
             is_usable[positions[index]] = False
             yield int(positions[index]), reason
@@ -251,7 +250,8 @@ def _halving(
             return
     half = len(rows) // 2
     yield from _halving(rows[:half], start, write)
-    yield from _halving(rows[half:], start + half, write)
+    # A copy, because some of Arrow's casts take time in proportion to the offset of a slice.
+    yield from _halving(gather_rows(rows, np.arange(half, len(rows))), start + half, write)
 
 
 def _describe(sink: StagedSink, rows: pa.RecordBatch, position: int, reason: str) -> str:

@@ -13,10 +13,16 @@ def postgres():
 @pytest.fixture
 def target(request, tmp_path):
     if request.param == "delta":
-        return Delta(tmp_path / "table")
-    if request.param == "sqlite":
-        return Database("sqlite", tmp_path / "shop.db")
-    return Database("postgres", request.getfixturevalue("postgres").new_database())
+        yield Delta(tmp_path / "table")
+    elif request.param == "sqlite":
+        yield Database("sqlite", tmp_path / "shop.db")
+    else:
+        server = request.getfixturevalue("postgres")
+        url = server.new_database()
+        yield Database("postgres", url)
+        # Deleting hundreds of databases with the server would exceed the last test's timeout.
+        name = url.rpartition("/")[2]
+        Database("postgres", server.url()).execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
 @pytest.fixture

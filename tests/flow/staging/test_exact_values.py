@@ -6,6 +6,7 @@ import uuid
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
+import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -189,6 +190,25 @@ def test_a_key_or_version_is_never_rounded(target, staging, declared, fitting, f
     target.execute(f"ALTER TABLE t ALTER v TYPE {wider}")
     staging.commit()
     assert [row[0] for row in target.rows()] == [1, 2]
+
+
+@on("delta")
+@pytest.mark.parametrize(
+    ("kind", "fitting", "other"),
+    [
+        (pa.float32(), 2**40, 2**40 + 1),
+        (pa.float32(), 0.1, 0.1 + 0.2),
+        (pa.int64(), 1e18, 0.5),
+        (pa.int8(), Decimal("5.0"), Decimal("5.5")),
+        (pa.decimal128(5, 1), 0.5, 0.25),
+        (pa.date32(), "2025-01-02", "2025-01-02 12:00"),
+    ],
+)
+def test_delta_takes_a_value_only_if_it_fits(target, staging, tmp_path, kind, fitting, other):
+    deltalake.DeltaTable.create(target.path, pa.schema({"k": pa.int64(), "v": kind}))
+    staging(key="k", rejected=tmp_path / "aside").write(k=[1, 2], v=[fitting, other])
+    assert target.rows() == [(1, pa.scalar(fitting).cast(kind, safe=False).as_py())]
+    assert rejected_keys(tmp_path / "aside") == {2}
 
 
 @on("sqlite")

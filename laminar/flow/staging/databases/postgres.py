@@ -108,9 +108,10 @@ class PostgresTable(SqlTable):
         return self._run(partial(catalog.has_policies, table=self._table)) or super().has_rows()
 
     def _connect(self, **replaced: Any) -> Connection:
+        settings: Any = self._settings | replaced
         # A raw cursor leaves the % in a name alone. Poolers may not keep prepared statements.
         return psycopg.connect(
-            **(self._settings | replaced),
+            **settings,
             autocommit=True,
             cursor_factory=psycopg.RawCursor,
             prepare_threshold=None,
@@ -177,9 +178,9 @@ class PostgresTable(SqlTable):
         return _TYPES.get(kind, kind)
 
     def _check_table(self, connection: Connection, schema: pa.Schema, types: Types) -> None:
-        for name in catalog.unlogged_parts(connection, self._table):
+        for part in catalog.unlogged_parts(connection, self._table):
             raise OutputError(
-                f"{self} would lose its rows in a crash: run ALTER TABLE {name} SET LOGGED"
+                f"{self} would lose its rows in a crash: run ALTER TABLE {part} SET LOGGED"
             )
         self._check_key(connection)
         if self.changes and (name := self.changes.version) is not None:
@@ -211,10 +212,10 @@ class PostgresTable(SqlTable):
                     "column: add it to key if its value never changes, or else write to a table "
                     "that is partitioned by columns of the key"
                 )
-        for name in catalog.deferrable_constraints(connection, self._table, key):
+        for constraint in catalog.deferrable_constraints(connection, self._table, key):
             raise OutputError(
                 f"an upsert into {self} cannot use its deferrable constraint: run ALTER TABLE "
-                f"{self._table} DROP CONSTRAINT {quoted(name)}, ADD UNIQUE ({listed(key)})"
+                f"{self._table} DROP CONSTRAINT {quoted(constraint)}, ADD UNIQUE ({listed(key)})"
             )
 
     def _unique_index(self, key: Sequence[str]) -> str:

@@ -49,8 +49,10 @@ class ColumnType(NamedTuple):
 
     @property
     def family(self) -> str:
-        """The name, without the fields of an interval and the schema of an extension."""
-        return "interval" if self.name.startswith("interval ") else self.name.rpartition(".")[2]
+        """The name, without the fields of an interval and the schema of ``citext``."""
+        if self.name.startswith("interval "):
+            return "interval"
+        return "citext" if self.name.endswith(".citext") else self.name
 
     def orders(self, kind: str) -> bool:
         """Whether the column compares values of this kind as Arrow does."""
@@ -74,18 +76,25 @@ def folded(keys: Any, column: ColumnType) -> Any:
     """Values that are equal if the column takes the ``keys`` as equal. Raises ``ValueError``."""
     if not is_text(keys.type) or column.declared.endswith("[]"):
         return keys
-    keys = _as_text(keys) if pa.types.is_string_view(keys.type) else keys
-    if column.family == "uuid":
-        has_one_form = pc.all(pc.equal(pc.binary_length(keys), 36)).as_py()
-        return pc.ascii_lower(keys if has_one_form else _without(keys, "[-{}]"))
-    if column.family == "citext":
-        return pc.utf8_lower(keys)
-    if column.family in ("character", "bpchar"):
-        return pc.ascii_rtrim(keys, " ")
-    if column.family == "numeric":
-        return pc.replace_substring_regex(keys, r"(\.\d*[1-9])0+$|\.0*$", r"\1")
+    if column.family in _FOLDS:
+        return _FOLDS[column.family](keys if keys.type == pa.string() else _as_text(keys))
     is_parsed = column.orders("integer") or column.orders("date")
     return _fitted(keys, column) if is_parsed else keys
+
+
+def _folded_uuids(keys: Any) -> Any:
+    is_standard = pc.equal(pc.binary_length(keys), pa.scalar(36))
+    if is_standard.false_count:
+        keys = pc.replace_substring_regex(keys, "[-{}]", "")
+    return pc.ascii_lower(keys)
+
+
+_FOLDS: Final[dict[str, Callable[[Any], Any]]] = {
+    "uuid": _folded_uuids,
+    "citext": pc.utf8_lower,
+    **dict.fromkeys(("character", "bpchar"), lambda keys: pc.ascii_rtrim(keys, " ")),
+    "numeric": lambda keys: pc.replace_substring_regex(keys, r"(\.\d*[1-9])0+$|\.0*$", r"\1"),
+}
 
 
 def _fitted(values: Any, column: ColumnType) -> Any:
@@ -238,10 +247,6 @@ def _as_text(values: Any) -> Any:
     if kind == "duration":
         return joined(values.cast(pa.int64()), " microseconds")
     return values.cast(pa.large_string())
-
-
-def _without(text: Any, pattern: str) -> Any:
-    return pc.replace_substring_regex(text, pattern, "")
 
 
 def _kind(values: Any) -> str:

@@ -91,7 +91,9 @@ class SqliteTable(SqlTable):
         started = report_at = time.monotonic()
         while True:
             try:
-                connection = sqlite3.connect(uri, BUSY_TIMEOUT_S, isolation_level=None, uri=True)
+                connection = sqlite3.connect(
+                    uri, timeout=BUSY_TIMEOUT_S, isolation_level=None, uri=True
+                )
                 with closing(connection):
                     # The defaults depend on the build, and may lose a commit in a power failure.
                     connection.execute("PRAGMA synchronous = EXTRA")
