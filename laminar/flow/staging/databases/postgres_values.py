@@ -85,8 +85,9 @@ def folded(keys: Any, column: ColumnType) -> Any:
 def _folded_uuids(keys: Any) -> Any:
     is_standard = pc.equal(pc.binary_length(keys), pa.scalar(36))
     if is_standard.false_count:
-        keys = pc.replace_substring_regex(keys, "[-{}]", "")
-    return pc.ascii_lower(keys)
+        return pc.ascii_lower(pc.replace_substring_regex(keys, "[-{}]", ""))
+    upper = pc.ascii_upper(keys)  # unchanged keys spare the caller a search
+    return upper if upper.equals(keys) else pc.ascii_lower(keys)
 
 
 _FOLDS: Final[dict[str, Callable[[Any], Any]]] = {

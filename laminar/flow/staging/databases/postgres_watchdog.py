@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import logging
 import math
-import os
-import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from threading import Event, Thread, Timer
 from typing import Any, Final
 
 import psycopg
+
+from laminar.net.library_sockets import check_reachable, interrupting
 
 FIRST_PROBE_S: Final = 3.0
 PROBE_INTERVAL_S: Final = 10.0
@@ -35,8 +35,8 @@ def watched(connection: Any, connect: Callable[..., Any], target: object) -> Ite
 
     ``connect`` opens another connection, with the settings that it is given in place of its own.
     """
-    with _socket_of(connection) as channel:
-        watchdog = _Watchdog(connection.info, channel, connect, target)
+    with interrupting(connection.fileno()) as interrupt:
+        watchdog = _Watchdog(connection.info, interrupt, connect, target)
         # The operation must not wait for a probe, which may take until its timeout.
         Thread(target=watchdog.run, name="laminar-postgres-watchdog", daemon=True).start()
         try:
@@ -47,10 +47,10 @@ def watched(connection: Any, connect: Callable[..., Any], target: object) -> Ite
 
 class _Watchdog:
     def __init__(
-        self, info: Any, channel: socket.socket, connect: Callable[..., Any], target: object
+        self, info: Any, interrupt: Callable[[], None], connect: Callable[..., Any], target: object
     ) -> None:
         self.has_ended = Event()
-        self._channel, self._connect, self._target = channel, connect, target
+        self._interrupt, self._connect, self._target = interrupt, connect, target
         # After a failover, the host's name may lead to another server.
         self._address = {"host": info.host, "hostaddr": info.hostaddr, "port": info.port}
         self._pid = info.backend_pid
@@ -68,7 +68,7 @@ class _Watchdog:
                 return
             if silent_probes >= SILENT_PROBES_MAX:
                 _log.warning("the server of %s does not answer; connecting again", self._target)
-                _shut_down(self._channel)
+                self._interrupt()
                 return
             if cause and (now := time.monotonic()) >= reported_at + REPORT_INTERVAL_S:
                 reported_at = now
@@ -85,8 +85,7 @@ class _Watchdog:
             raise
         except psycopg.Error:  # libpq does not tell a missing route from a limit on connections
             if self._address["hostaddr"]:
-                address = self._address["hostaddr"], self._address["port"]
-                socket.create_connection(address, PROBE_TIMEOUT_S).close()
+                check_reachable(self._address["hostaddr"], self._address["port"], PROBE_TIMEOUT_S)
             return "a lock or a slow statement (the server takes no second connection to tell)"
         for blockers, event in waits:
             if blockers:
@@ -97,21 +96,11 @@ class _Watchdog:
 
 
 def _within_timeout(connection: Any, query: Callable[[], Any]) -> Any:
-    with _socket_of(connection) as channel:
-        timer = Timer(PROBE_TIMEOUT_S, _shut_down, [channel])
+    with interrupting(connection.fileno()) as interrupt:
+        timer = Timer(PROBE_TIMEOUT_S, interrupt)
         timer.daemon = True
         timer.start()
         try:
             return query()
         finally:
             timer.cancel()
-
-
-def _socket_of(connection: Any) -> socket.socket:
-    """A duplicate, because libpq may close its descriptor, and the number may then be reused."""
-    return socket.socket(fileno=os.dup(connection.fileno()))
-
-
-def _shut_down(channel: socket.socket) -> None:
-    with suppress(OSError):  # the operation has ended meanwhile
-        channel.shutdown(socket.SHUT_RDWR)
