@@ -184,13 +184,14 @@ def _is_users(spec: ModuleSpec) -> bool:
     if spec.name.partition(".")[0] == "laminar":
         return False
     if spec.origin is not None:
-        return _is_users_file(spec.origin)
+        return is_users_file(spec.origin)
     folders = list(spec.submodule_search_locations or ())
     return bool(folders) and not any(map(_is_installed, folders))
 
 
 @cache
-def _is_users_file(file: str) -> bool:
+def is_users_file(file: str) -> bool:
+    """Whether ``file`` is Python source that belongs to no installed package."""
     return file.endswith(".py") and not _is_installed(os.path.dirname(file))
 
 
