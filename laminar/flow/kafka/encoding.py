@@ -22,8 +22,9 @@ from laminar.flow.kafka.dead_letters import (
 )
 from laminar.flow.kafka.formats.interface import Encoder, Format
 from laminar.flow.kafka.formats.json_format import JsonFormat
-from laminar.io.conversion.arrays import in_field, unwrap
+from laminar.io.conversion.arrays import in_field, unwrap, with_nulls
 from laminar.io.conversion.messages import convert
+from laminar.partition.gather import gather_rows
 
 FRAMING_BYTES: Final = 100
 """Upper bound for the headers of a record batch (61 bytes) and of one record (36)."""
@@ -48,9 +49,10 @@ class MessageEncoder:
         key: str | None,
         headers: Sequence[str],
         limits: TopicLimits,
+        deleted: str | None = None,
     ) -> None:
         self._topic, self._format, self._key = topic, form, key
-        self._headers, self._limits = headers, limits
+        self._headers, self._limits, self._deleted = headers, limits, deleted
         self._encode: Encoder | None = None
 
     def messages(self, batch: pa.RecordBatch) -> pa.RecordBatch:
@@ -67,7 +69,12 @@ class MessageEncoder:
 
     def _messages(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         headers = [_bytes(batch, name, as_text=True) for name in self._headers]
-        columns = [self._keys(batch), self._values(batch), *headers]
+        keys = self._keys(batch)
+        if self._deleted is None:
+            values = self._values(batch)
+        else:
+            values = self._values_or_tombstones(batch, keys, self._deleted)
+        columns = [keys, values, *headers]
         self._check_sizes(columns)
         return pa.RecordBatch.from_arrays(columns, ["key", "value", *self._headers])
 
@@ -90,6 +97,19 @@ class MessageEncoder:
         if self._limits.requires_key and keys.null_count:
             raise ValueError("the topic is compacted, so every row requires a key that is not null")
         return keys
+
+    def _values_or_tombstones(self, batch: pa.RecordBatch, keys: Any, deleted: str) -> Any:
+        flags = _column(batch, deleted)
+        if flags.type not in (pa.bool_(), pa.null()):
+            raise ValueError(f"column {deleted!r} is {flags.type}: cast it to a boolean")
+        is_deleted = flags.cast(pa.bool_()).fill_null(False)
+        if keys.filter(is_deleted).null_count:
+            raise ValueError("a row that deletes requires a key that is not null")
+        if is_deleted.true_count == len(batch):
+            return pa.nulls(len(batch), pa.large_binary())
+        has_value = ~np.asarray(is_deleted)
+        values = self._values(gather_rows(batch.drop_columns([deleted]), np.flatnonzero(has_value)))
+        return with_nulls(values, has_value)
 
     def _values(self, batch: pa.RecordBatch) -> Any:
         if self._format is None:

@@ -38,6 +38,8 @@ class Subscription:
     format: Format | None = None
     metadata: tuple[str, ...] = ()
     dead_letters: Sink | None = None
+    skip_tombstones: bool = False
+    deleted: str | None = None
     group: str | None = None
     on_data_loss: str = "fail"
     outage_timeout_s: float | None = None
@@ -77,5 +79,10 @@ class Subscription:
 
     def decoder(self) -> MessageDecoder:
         """Raises :class:`~laminar.errors.ConfigError` when the columns are invalid."""
-        dead_letters = self.dead_letters is not None
-        return MessageDecoder(self.format, self.metadata, dead_letters=dead_letters)
+        return MessageDecoder(
+            self.format,
+            self.metadata,
+            dead_letters=self.dead_letters is not None,
+            skip_tombstones=self.skip_tombstones,
+            deleted=self.deleted,
+        )

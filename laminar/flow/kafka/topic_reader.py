@@ -149,7 +149,8 @@ class TopicReader:
                 stop = run.start
                 for part in bounded([batch[: len(run)]]):
                     stop += len(part)
-                    yield self._advance(split, messages[stop - 1].offset() + 1, part)
+                    rows = self._decoder.without_skipped(part)
+                    yield self._advance(split, messages[stop - 1].offset() + 1, rows)
                 batch = batch[len(run) :]
         for event in events:
             yield from self._handle(event)
@@ -306,8 +307,6 @@ class TopicReader:
         low, high = self._consumer.get_watermark_offsets(partition, REFRESH_TIMEOUT_S)
         if offset >= low:
             self._lost(f"{where} was truncated below offset {offset}, and now ends at {high}")
-        elif split in self._unstarted and split in source.starts and source.start == "earliest":
-            _log.warning("%s now starts at offset %d instead of %d", where, low, offset)
         else:
             self._lost(f"offsets {offset} to {low - 1} in {where} were deleted before being read")
         return int(max(low, min(offset, high)))

@@ -172,6 +172,8 @@ def source(
     format: Format | None = None,  # noqa: A002 - the usual name
     metadata: str | Sequence[str] = (),
     dead_letters: Sink | None = None,
+    skip_tombstones: bool = False,
+    deleted: str | None = None,
     group: str | UUID | None = None,
     on_data_loss: Literal["fail", "warn"] | None = None,
     outage_timeout_s: float | None = None,
@@ -182,6 +184,10 @@ def source(
     The columns are those of ``format``, or else ``key``, ``value`` and ``timestamp``. ``metadata``
     adds any of these three, ``topic``, ``partition``, ``offset`` and ``headers``. An undecodable
     message goes to the sink ``dead_letters``, or else fails the job.
+
+    With a ``format``, a tombstone fails the job, unless ``skip_tombstones`` drops it, or
+    ``deleted`` names a boolean column to add. In the row of a tombstone, that column is true and
+    those of the format are null; ``metadata`` must then include ``key``.
 
     Checkpointed offsets are committed to the consumer ``group``, for lag monitors. The job fails
     when unread messages were deleted, unless ``on_data_loss`` is ``"warn"``. It waits for
@@ -201,7 +207,10 @@ def source(
         raise ConfigError(f"on_data_loss must be 'fail' or 'warn', got {on_data_loss!r}")
     if dead_letters is not None and (format is None or not isinstance(dead_letters, Sink)):
         raise ConfigError("dead_letters must be a sink, and requires format=")
-    resets = settings.get("auto.offset.reset", "error") != "error"
+    if deleted is not None and skip_tombstones:
+        raise ConfigError("pass either skip_tombstones or deleted")
+    if deleted is not None and format is not None and "key" not in names(metadata):
+        raise ConfigError("a tombstone has only its key, so deleted requires metadata=['key']")
     made = Topic(
         usable_servers(servers, settings),
         topics[0],
@@ -212,8 +221,10 @@ def source(
         format=format,
         metadata=names(metadata),
         dead_letters=dead_letters,
+        skip_tombstones=skip_tombstones,
+        deleted=deleted,
         group=None if group is None else str(group),
-        on_data_loss=on_data_loss or ("warn" if resets else "fail"),
+        on_data_loss=on_data_loss or "fail",
         outage_timeout_s=outage_timeout_s,
     )
     made.decoder()  # fail when the job is built, not on a worker

@@ -161,7 +161,8 @@ def random_batch(rng, shape):
 def decode_batch(form, values, *, dead_letters=True):
     """The decoded rows, and the offsets of the dead letters."""
     messages = [Message(topic="t", partition=3, offset=n, value=it) for n, it in enumerate(values)]
-    batch = MessageDecoder(form, [], dead_letters=dead_letters).batch(messages)
+    decoder = MessageDecoder(form, [], dead_letters=dead_letters, skip_tombstones=True)
+    batch = decoder.without_skipped(decoder.batch(messages))
     letters = dead_letter_rows(batch).to_pylist()
     assert all(it["value"] == values[it["offset"]] and it["error"] for it in letters)
     return decoded_rows(batch), [it["offset"] for it in letters]
@@ -173,11 +174,15 @@ def decode(form, values, **options):
 
 
 def check_decoding(form, rows, values):
-    """Exactly the rows that fit the schema are read, unchanged, and Parquet accepts them."""
+    """Exactly the rows that fit the schema are read, unchanged, and Parquet accepts them.
+
+    A row is None for a tombstone, and empty for a message that has none of the schema's fields.
+    """
     root = pa.field("", pa.struct(form.schema))
     batch, dead = decode_batch(form, values)
-    assert dead == [n for n, row in enumerate(rows) if not fits(row, root)], form.schema
-    assert list(map(from_arrow, batch.to_struct_array())) == [it for it in rows if fits(it, root)]
+    assert dead == [n for n, it in enumerate(rows) if it == {} or not fits(it, root)], form.schema
+    read = list(map(from_arrow, batch.to_struct_array()))
+    assert read == [it for it in rows if it and fits(it, root)]
     assert batch.schema == form.schema
     batch.validate(full=True)
     pq.write_table(pa.table(batch), pa.BufferOutputStream())

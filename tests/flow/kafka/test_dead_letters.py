@@ -18,6 +18,7 @@ from tests.flow.kafka.topics import pending_messages, produce
 from tests.seeds import seeds
 
 FORMAT = kafka.json({"at": pa.timestamp("us")})
+VALID = b'{"at": null}'
 SINKS = [
     {},
     {"headers": ["topic", "partition", "offset", "error"]},
@@ -67,7 +68,7 @@ def test_the_first_dead_letter_is_logged_with_its_reason_and_later_ones_rarely(c
     for now in (0, 1, 29, 31, 32):
         with monkeypatch.context() as patch:
             patch.setattr("time.monotonic", lambda now=now: now)
-            dead_letters(decoder, [b"{}", b'{"at": "soon%s"}' % (b"n" * 10**5), b"[]"])
+            dead_letters(decoder, [VALID, b'{"at": "soon%s"}' % (b"n" * 10**5), b"[]"])
     assert [it.rpartition(" ")[2] for it in caplog.messages] == ["2", "8"]
     assert "offset 1 in partition 3 of topic 'in': field 'at'" in caplog.messages[0]
     assert "soon" in caplog.messages[0]
@@ -76,7 +77,7 @@ def test_the_first_dead_letter_is_logged_with_its_reason_and_later_ones_rarely(c
 
 @pytest.mark.slow
 def test_a_job_counts_and_reports_its_dead_letters(servers, tmp_path):
-    produce(servers, "in", [b"{}", b"x", b"{}", b'{"at": 1}', b"[]"])
+    produce(servers, "in", [VALID, b"x", VALID, b'{"at": 1}', b"[]"])
     dead, events = flow.parquet(tmp_path / "dead"), []
     settings = {"fetch.wait.max.ms": 10}
     source = kafka.source(

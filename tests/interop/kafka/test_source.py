@@ -63,11 +63,13 @@ def topic(broker):
 
 def test_starts_at_the_earliest_retained_offset_and_stops_at_the_planned_end(broker, topic, run):
     broker.trim(topic, 0, 4)
-    first, second = run(topic), run(topic)
+    first, second, tolerant = run(topic), run(topic), run(topic, on_data_loss="warn")
     broker.send(topic, [10])
     assert first.numbers() == [4, 5, 6, 7, 8, 9]
     broker.trim(topic, 0, 8)
-    assert second.numbers() == [8, 9]
+    with pytest.raises(InputError, match="offsets 4 to 7"):
+        second.rows()
+    assert tolerant.numbers() == [8, 9]
 
 
 def test_latest_is_resolved_once_and_new_partitions_are_read_in_full(broker, topic, run):
@@ -128,6 +130,15 @@ def test_deleted_unread_messages_are_reported(broker, topic, run, caplog):
         run(topic, first).rows()
     assert run(topic, first, on_data_loss="warn").numbers() == [13, 14]
     assert "offsets 10 to 12" in caplog.text
+
+
+@pytest.mark.parametrize("reset", ["earliest", "latest"])
+def test_a_client_setting_does_not_permit_a_loss(broker, topic, reset):
+    settings = broker.settings | {"auto.offset.reset": reset}
+    source, _ = kafka.source(broker.servers, topic, endless=False, settings=settings).planned()
+    broker.trim(topic, 0, 4)
+    with pytest.raises(InputError, match=r"offsets 2 to 3 .*on_data_loss='warn'"):
+        list(source.read({"0": 2}))
 
 
 def test_a_truncated_partition_is_reported(topic, run):

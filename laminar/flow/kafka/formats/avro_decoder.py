@@ -13,6 +13,7 @@ from typing import Any
 import pyarrow as pa
 
 from laminar.flow.kafka.formats.avro_schema import DECIMAL_DIGITS_MAX, AvroType, physical_schema
+from laminar.flow.kafka.formats.interface import no_field_error
 from laminar.flow.operators.zones import in_zone
 from laminar.io.conversion.arrays import (
     build,
@@ -46,7 +47,23 @@ class RecordDecoder:
                 raise ValueError(f"truncated or corrupt Avro record: {error!r}") from error
             if records[-1] is None or stream.tell() != len(body):
                 raise ValueError("not exactly one Avro record")
-        return _present(records, self._writer, kind)
+        rows, names = _present(records, self._writer, kind), [field.name for field in kind]
+        checked = records[:1] if self._writer.kind == "record" else records  # all have its fields
+        if any(_field_names(record, self._writer).isdisjoint(names) for record in checked):
+            raise no_field_error(names)
+        return rows
+
+
+def _field_names(value: Any, node: AvroType) -> set[str]:
+    """Those of a record or a map, which may be the branch of a union."""
+    if node.kind == "union":
+        if len(branches := node.branches) == 1:
+            return _field_names(value, *branches.values())
+        ((name, inner),) = value.items()
+        return _field_names(inner, branches[name])
+    if node.kind == "map":
+        return {entry["key"].decode(errors="replace") for entry in value}
+    return set(node.names)
 
 
 def _column(values: Sequence[Any], node: AvroType, kind: Any) -> Any:

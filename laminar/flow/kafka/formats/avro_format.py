@@ -27,12 +27,9 @@ from laminar.flow.kafka.formats.interface import (
 )
 from laminar.flow.kafka.formats.schema_registry import SchemaRegistry, client_settings
 from laminar.io.conversion.arrays import interleave
-from laminar.io.conversion.messages import convert
 from laminar.support.extras import missing_extra
 
 _HEADER: Final = struct.Struct("!BI")
-_TOMBSTONE: Final = -1
-"""In place of a schema id."""
 _SCHEMAS_MAX: Final = 10_000
 
 
@@ -62,18 +59,16 @@ class _FramedDecoder:
         self._schema, self._kind, self._registry = schema, pa.struct(schema), registry
         self._decoder = lru_cache(_SCHEMAS_MAX)(self._look_up)
 
-    def __call__(self, values: Sequence[bytes | None]) -> pa.RecordBatch:
+    def __call__(self, values: Sequence[bytes]) -> pa.RecordBatch:
         ids = list(map(_schema_id, values))
         bodies: dict[int, list[bytes]] = defaultdict(list)
         for number, value in zip(ids, values, strict=True):
-            bodies[number].append((value or b"")[_HEADER.size :])
+            bodies[number].append(value[_HEADER.size :])
         parts = [self._rows(number, bodies[number]) for number in sorted(bodies)]
         rows = parts[0] if len(parts) == 1 else interleave([pa.nulls(0, self._kind), *parts], ids)
         return pa.RecordBatch.from_arrays(rows.flatten(), schema=self._schema)
 
     def _rows(self, number: int, bodies: Sequence[bytes]) -> Any:
-        if number == _TOMBSTONE:
-            return convert(pa.array([{}] * len(bodies), pa.struct([])), self._kind)
         decoder = self._decoder(number)
         if isinstance(decoder, str):
             raise ValueError(decoder)
@@ -87,9 +82,7 @@ class _FramedDecoder:
             return str(error)
 
 
-def _schema_id(value: bytes | None) -> int:
-    if value is None:
-        return _TOMBSTONE
+def _schema_id(value: bytes) -> int:
     if len(value) < _HEADER.size or value[0]:
         raise ValueError("no schema registry header")
     return int(_HEADER.unpack_from(value)[1])
@@ -106,9 +99,10 @@ def avro(
     """Avro records whose schemas are in the schema registry at the URL ``registry``.
 
     A source decodes each message with the schema that it was written with, and returns the columns
-    of ``schema``; missing fields are null. A sink registers the Avro schema ``writer_schema`` under
-    the subject ``TOPIC-value``, or else uses that subject's latest version. ``settings`` are those
-    of ``confluent_kafka``'s ``SchemaRegistryClient``. Requires the extra ``avro``.
+    of ``schema``. Missing fields are null, and a message that lacks all of them is undecodable. A
+    sink registers the Avro schema ``writer_schema`` under the subject ``TOPIC-value``, or else uses
+    that subject's latest version. ``settings`` are those of ``confluent_kafka``'s
+    ``SchemaRegistryClient``. Requires the extra ``avro``.
     """
     try:
         import_module("confluent_kafka.schema_registry")

@@ -11,7 +11,7 @@ from laminar.errors import ConfigError
 from laminar.io.dialects.categories import widened
 from laminar.io.nested import map_fields
 
-Decoder: TypeAlias = Callable[[Sequence[bytes | None]], pa.RecordBatch]
+Decoder: TypeAlias = Callable[[Sequence[bytes]], pa.RecordBatch]
 """One row per value. Raises ``ValueError`` if any value is undecodable; the caller finds which."""
 
 Encoder: TypeAlias = Callable[[pa.RecordBatch], "pa.LargeBinaryArray"]
@@ -33,6 +33,11 @@ class Format(Protocol):
 
     def encoder(self, topic: str) -> Encoder:
         """Create an encoder for ``topic``. May block."""
+
+
+def no_field_error(names: Sequence[str]) -> ValueError:
+    """For a message that would become a row of nulls, such as one in an unexpected envelope."""
+    return ValueError(f"the message has none of the schema's fields ({', '.join(names)})")
 
 
 def as_schema(given: SchemaLike | None) -> pa.Schema | None:

@@ -8,15 +8,17 @@ import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from functools import cache, partial
+from functools import cache, partial, reduce
 from itertools import chain
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.errors import ConfigError
+from laminar.flow.kafka.formats.interface import no_field_error
 from laminar.io.conversion.arrays import build, interleave, list_array, map_array, struct_array
 from laminar.io.conversion.exact import decimal_array
 from laminar.io.conversion.messages import convert
@@ -33,33 +35,46 @@ class JsonDecoder:
 
     def __init__(self, schema: pa.Schema) -> None:
         self._schema, self._kind = schema, pa.struct(schema)
-        self._row = _python_type(self._kind)
-        self._parse = msgspec.json.Decoder(self._row).decode
+        self._rows = msgspec.json.Decoder(_python_type(self._kind))
+        names = {f"f{n}": name for n, name in enumerate(schema.names)}
+        fields = [(name, Any, msgspec.UNSET) for name in names]
+        presence = msgspec.defstruct("Presence", fields, rename=names)
+        self._presence, self._no_field = msgspec.json.Decoder(presence), presence()
 
-    def __call__(self, values: Sequence[Any]) -> pa.RecordBatch:
+    def __call__(self, values: Sequence[bytes]) -> pa.RecordBatch:
         """See :data:`.Decoder`."""
-        try:
-            rows = list(map(self._parse, values))
-        except (msgspec.DecodeError, TypeError, UnicodeError, RecursionError):
-            rows = list(map(self._parse_leniently, values))
-        return pa.RecordBatch.from_arrays(_nested(rows, self._kind).flatten(), schema=self._schema)
+        rows = _parse(self._rows, values)
+        batch = pa.RecordBatch.from_arrays(_nested(rows, self._kind).flatten(), schema=self._schema)
+        if all(column.null_count for column in batch.columns):
+            # Only a second pass tells a field that is null from one that is missing.
+            is_null = reduce(pc.and_, (column.is_null() for column in batch.columns))
+            suspects = [values[index] for index in pc.indices_nonzero(is_null).to_pylist()]
+            if self._no_field in _parse(self._presence, suspects):
+                raise no_field_error(self._schema.names)
+        return batch
 
-    def _parse_leniently(self, value: bytes | None) -> Any:
-        """Also accept tombstones, byte order marks, and the NaN that Python's producers write."""
-        if value is None:
-            return self._row()
+
+def _parse(parser: msgspec.json.Decoder[Any], values: Sequence[bytes]) -> list[Any]:
+    try:
+        return list(map(parser.decode, values))
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return [_parse_leniently(parser, value) for value in values]
+
+
+def _parse_leniently(parser: msgspec.json.Decoder[Any], value: bytes) -> Any:
+    """Also accept byte order marks, and the NaN that Python's producers write."""
+    try:
         try:
-            try:
-                return self._parse(value)
-            except msgspec.ValidationError:
-                raise
-            except (msgspec.DecodeError, UnicodeError):
-                text = value.decode("utf-8-sig", "surrogateescape")
-                return msgspec.convert(json.loads(text, parse_float=_fraction), self._row)
-        except json.JSONDecodeError as error:
-            raise ValueError(f"invalid JSON: {error}") from error
-        except (msgspec.ValidationError, RecursionError) as error:
-            raise ValueError(str(error)) from error
+            return parser.decode(value)
+        except msgspec.ValidationError:
+            raise
+        except (msgspec.DecodeError, UnicodeError):
+            text = value.decode("utf-8-sig", "surrogateescape")
+            return msgspec.convert(json.loads(text, parse_float=_fraction), parser.type)
+    except json.JSONDecodeError as error:
+        raise ValueError(f"invalid JSON: {error}") from error
+    except (msgspec.ValidationError, RecursionError) as error:
+        raise ValueError(str(error)) from error
 
 
 def _fraction(text: str) -> object:

@@ -38,7 +38,8 @@ class JsonFormat:
 def json(schema: SchemaLike | None = None) -> Format:
     """One JSON object per message, with the columns of ``schema`` as fields.
 
-    A source ignores other fields and reads missing ones as null. Dates and timestamps are
-    ISO 8601 strings. A sink without a schema writes all columns.
+    A source ignores other fields and reads missing ones as null; a message that lacks all of them
+    is undecodable. Dates and timestamps are ISO 8601 strings. A sink without a schema writes all
+    columns.
     """
     return JsonFormat(as_schema(schema))

@@ -49,8 +49,8 @@ def test_generated_messages_of_several_writers_are_read_unchanged_or_refused(reg
         header = register(registry, schema | {"fields": fields})
         for row in (model.random_value(rng, written) for _ in range(12)):
             if (body := avro_model.write(rng, row, schema)) is not None:
-                messages.append((dict.fromkeys(shape) | row, header + body + suffix))
-    messages.append((dict.fromkeys(shape), None))
+                messages.append((row and dict.fromkeys(shape) | row, header + body + suffix))
+    messages.append((None, None))
     rng.shuffle(messages)
     form = kafka.avro(registry.url, pa.schema(model.random_field(rng, shape).type))
     model.check_decoding(form, *zip(*messages, strict=True))
@@ -119,7 +119,7 @@ def test_types_of_different_families_convert_both_ways(registry, kind, body, col
     message = register(registry, record("Row", x=kind)) + body
     form, batch = kafka.avro(registry.url, {"x": column.type}), pa.record_batch({"x": column})
     assert form.encoder("t")(batch).to_pylist() == [message]
-    assert form.decoder()([message, None])[:1].equals(batch)
+    assert model.decode_batch(form, [None, message, None])[0].equals(batch)
 
 
 @pytest.mark.slow
@@ -141,7 +141,7 @@ def test_types_of_different_families_convert_both_ways(registry, kind, body, col
 def test_a_value_that_would_change_is_a_dead_letter(registry, kind, body, target):
     message = register(registry, record("Row", x=kind)) + body
     form = kafka.avro(registry.url, {"x": target})
-    assert model.decode(form, [message, None]) == ([{"x": None}], [0])
+    assert model.decode(form, [message, None]) == ([], [0])
 
 
 def test_missing_columns_are_written_with_their_defaults(registry):

@@ -17,7 +17,8 @@ from laminar.flow import kafka
 from tests.flow.kafka.model import decode
 
 JSON_VALUES = [
-    *(b'{"n": 1, "s": "a"}', b'{"n": 2, "other": [{}]}', b' {\n"n":\r\n3}\n', b"{}", None),
+    *(b'{"n": 1, "s": "a"}', b'{"n": 2, "other": [{}]}', b' {\n"n":\r\n3}\n', b"{}"),
+    *(b'{"n": null}', b'{"payload": {"n": 1}}', b'{"x": NaN}', b'{"x": NaN, "s": null}'),
     *(b"", b" ", b"null", b"[1]", b'{"n": 1.5}', b'{"n": "1"}', b'{"s": "\xff"}', b"\x00\x01"),
     *(b'{"n": 1}{"n": 2}', b'{"n": 1}\n{"n": 2}', b'{"n":', b"4}", b'{"x": {}', b"{}}"),
     *(b'{"s": "}', b'{"}', '{"s": "é\u2028"}'.encode(), b'\xef\xbb\xbf{"n": 5}'),
@@ -26,10 +27,11 @@ JSON_VALUES = [
 
 def expected_row(value):
     try:
-        row = {} if value is None else json.loads(value)
+        row = json.loads(value)
     except ValueError:
         return None
-    valid = isinstance(row, dict) and isinstance(row.get("n", 0), int)
+    valid = isinstance(row, dict) and row.keys() & {"n", "s"}
+    valid = valid and isinstance(row.get("n"), int | None)
     return {"n": row.get("n"), "s": row.get("s")} if valid else None
 
 
@@ -45,12 +47,12 @@ def test_a_json_message_is_decoded_independently_of_its_neighbours():
 
 def test_without_a_dead_letter_sink_the_first_bad_offset_is_named():
     with pytest.raises(InputError, match=r"offset 1 in partition 3 of topic 't'.*dead_letters="):
-        decode(kafka.json({"n": "int8"}), [b"{}", b'{"n": 300}', b"x"], dead_letters=False)
+        decode(kafka.json({"n": "int8"}), [b'{"n": 1}', b'{"n": 300}', b"x"], dead_letters=False)
 
 
 def test_a_required_field_must_be_present():
     form = kafka.json(pa.schema([pa.field("n", pa.int8(), nullable=False)]))
-    assert decode(form, [b"{}", b'{"n": 1}', None]) == ([{"n": 1}], [0, 2])
+    assert decode(form, [b"{}", b'{"n": 1}', b'{"n": null}']) == ([{"n": 1}], [0, 2])
 
 
 def test_json_round_trips_types():
@@ -100,6 +102,20 @@ def test_avro_follows_schema_versions_and_references(registry):
     bad = [lossy, new[:-1], new + b"x", b"{}", b"\0\0\0\1\0\2"]
     rows = [{"n": 1, "at": None}, {"n": 2, "at": {"city": "Oslo"}}]
     assert decode(form, [old, *bad, new]) == (rows, [1, 2, 3, 4, 5])
+
+
+def test_an_avro_message_needs_one_of_the_fields(registry):
+    form = kafka.avro(registry.url, {"n": "int64", "s": "string"})
+    nullable = serialize(registry, record(n=["null", "int"]), {"n": None})
+    wrapped = serialize(registry, record(payload="int"), {"payload": 1})
+    entries = json.dumps({"type": "map", "values": "int"})
+    union = json.dumps([json.loads(record("A", n="int")), json.loads(record("B", m="int"))])
+    values = [nullable, wrapped]
+    for schema in (entries, union):
+        values += [serialize(registry, schema, row) for row in ({"n": 1}, {"m": 1})]
+    assert decode(form, values) == ([{"n": n, "s": None} for n in (None, 1, 1)], [1, 3, 5])
+    with pytest.raises(InputError, match=r"offset 1 .* none of the schema's fields \(n, s\)"):
+        decode(form, values, dead_letters=False)
 
 
 def test_a_registry_failure_is_never_a_dead_letter(registry):

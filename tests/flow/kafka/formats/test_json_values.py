@@ -90,6 +90,8 @@ def test_generated_messages_are_read_unchanged_or_refused(seed):
         [model.random_value(rng, shape) for _ in range(20)],
     )
     values = [to_text(rng, row, kind).encode() for row in rows]
+    present = (json.loads(it, parse_float=str, parse_int=str).keys() & shape for it in values)
+    rows = [row if names else {} for row, names in zip(rows, present, strict=True)]
     model.check_decoding(kafka.json(pa.schema(kind)), rows, values)
 
 
