@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 
 from laminar.errors import OutputError
 from laminar.flow.connectors.output_check import (
-    ALLOW_DUPLICATES_OPTION,
     NO_COMMIT,
     CheckedSink,
     CommitId,
@@ -104,15 +103,18 @@ def check_folder(
     marks = read_marks(store)
     last, expected = last_marked(marks), check.expected(sink)
     names = map(os.path.basename, published_files(store.files))
-    is_emptied = is_new
+    is_predecessor = False
     if not is_new and last.id == NO_COMMIT:  # earlier releases deleted marks
         last = LastCommit.among(names)
-    elif check.predates_receipts:
+    elif check.predates_receipts and not is_new:
         # An earlier release may have started over beside the marks of its predecessor.
-        is_emptied = not any(name.startswith(last.writer) for name in names)
+        is_predecessor = not any(name.startswith(last.writer) for name in names)
     if expected and (last.id < expected.commit or _lacks_writer(marks, expected)):
         raise lacks_rows(sink, store, check)
-    check.check_not_ahead(sink, last, is_emptied=is_emptied)
+    if expected and check.requires_rows and not any(published_files(store.files)):
+        raise check.missing_output(sink)
+    hint = f". To empty this one, also delete {sink}/{store.prefix}{MARKS}" if is_new else ""
+    check.check_not_ahead(sink, last, is_predecessor=is_predecessor, hint=hint)
     is_behind = any(mark.accepts_loss and mark.commit == last.id for mark in marks)
     return is_behind or check.run.allow_duplicates
 
@@ -128,9 +130,4 @@ def lacks_rows(output: object, store: SegmentStore, check: OutputCheck) -> Outpu
     history = check.run.history
     epoch = history.checkpoint.epoch if history.checkpoint else 0
     mark = f"{epoch:06}-{_ACCEPTED}-{(history.restores or 0) - epoch}"
-    return OutputError(
-        f"{output} lacks rows that the job {check.run.job!r} has written: the output is missing, "
-        "or an older copy. Put the latest output back; or, to write all rows again, use a new "
-        f"store and run once with {ALLOW_DUPLICATES_OPTION}; or, to continue without those rows, "
-        f"create the empty file {output}/{store.prefix}{MARKS}/{mark}"
-    )
+    return check.lacks_rows(output, f"{output}/{store.prefix}{MARKS}/{mark}")

@@ -13,14 +13,13 @@ which a user's sink delegates.
 from __future__ import annotations
 
 import json
-import math
 import platform
 import re
 import secrets
 import time
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,6 +36,7 @@ from laminar.config import JobConfig
 from laminar.errors import AlreadyExistsError, JobTakenError, OutputError
 from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
 from laminar.flow.connectors.sources import START_OVER
+from laminar.flow.staging.sink import StagedSink
 from laminar.io.commit.tables import Table
 from laminar.io.output_options import OutputOptions
 from laminar.model import CheckpointId, NodeId
@@ -127,7 +127,7 @@ class Registration(NamedTuple):
     job: str
     """A digest of the job's name and sources."""
     store: str
-    """A digest of the store's location; empty if equal sources may have different rows."""
+    """A digest of the store's location; up to 0.7.0, empty for the sources of users."""
     identity: str = ""
 
     def __str__(self) -> str:
@@ -138,22 +138,6 @@ class Registration(NamedTuple):
         """The inverse of ``str``, which ignores other names."""
         found = (re.fullmatch(r"(\w+)-(\w*)-(\w+)", name) for name in names)
         return [cls(*match.groups()) for match in found if match]
-
-
-class EmptySourcesError(OutputError):
-    """A job has lost its store, and has no input yet whose age could show that it is new."""
-
-
-class JobIdentity(NamedTuple):
-    """What tells a job's commits from those of others if its store is lost."""
-
-    registrations: tuple[Registration, ...]
-    """That of release 0.6; then, with any patterns, for its paths as they are spelled, and for the
-    places to which they lead."""
-    is_unique: bool
-    """Whether a job with the same name and sources is this one, wherever its store is."""
-    oldest_ns: Callable[[], float]
-    """The sources offer nothing that was written before this time; infinite if they are empty."""
 
 
 class SharedOutput(Protocol):
@@ -179,11 +163,16 @@ class JobCheck:
     store: Store
     job: str
     history: History
-    identity: JobIdentity
+    registrations: Sequence[Registration]
+    """That of release 0.6, followed by more exact ones; see :mod:`..control.job_identity`."""
     is_committed: bool
     """Whether the transactions of the last checkpoint are known to be published."""
     has_merged_records: bool
     """Whether an early release ran last, which could commit several checkpoints in one record."""
+    is_from_0_7: bool
+    """Whether release 0.7.0 or an earlier one ran last."""
+    is_finished: bool
+    """Whether the job will never write again."""
     workers: int
     allow_duplicates: bool
     open_table: Callable[[OutputOptions], Table]
@@ -196,7 +185,11 @@ class JobCheck:
     @contextmanager
     def planning(self, name: str, sink: object) -> Iterator[None]:
         """Offer the check to the sink of this name."""
-        token = OUTPUT_CHECK.set(OutputCheck(self, name, is_wrapped=not is_checked(sink)))
+        may_drop_rows = isinstance(sink, StagedSink) and bool(
+            sink.rejected or (sink.changes and sink.changes.deleted)
+        )
+        requires_rows = self.is_finished and not may_drop_rows
+        token = OUTPUT_CHECK.set(OutputCheck(self, name, not is_checked(sink), requires_rows))
         try:
             yield
         finally:
@@ -244,6 +237,8 @@ class OutputCheck:
     sink: str
     is_wrapped: bool
     """Whether checkpoints have the transactions of a user's or a staged sink, and no receipts."""
+    requires_rows: bool
+    """Whether an emptied output counts as missing. Consumers may take an unfinished job's rows."""
 
     @property
     def transactions(self) -> Sequence[Json]:
@@ -265,102 +260,68 @@ class OutputCheck:
         return None if last.commit == NO_COMMIT else last
 
     def check_not_ahead(
-        self, output: object, last: LastCommit, *, is_emptied: bool = False
+        self, output: object, last: LastCommit, *, is_predecessor: bool = False, hint: str = ""
     ) -> None:
-        """Refuse an output whose ``last`` commit the store does not know."""
+        """Refuse an output whose ``last`` commit the store does not know.
+
+        With ``is_predecessor``, that commit is of a job whose files this one has replaced.
+        """
         run = self.run
         if self._is_logged(last.id) and not self._is_from_another_copy(last):
             return
-        if is_emptied:
-            run.notes.append(
-                f"warning: a job has written to {output} before, and the store {run.store} has no "
-                "record of that: this job may repeat rows that were moved away"
-            )
-        else:
-            self.require_consent(output)
+        if not is_predecessor:
+            self.require_consent(output, hint)
+        self._remember(last.id)
         run.ahead = max(run.ahead, last.id, key=lambda commit: commit.record)
 
-    def check_shared(
-        self,
-        output: SharedOutput,
-        *,
-        is_remote: bool,
-        committed_ns: Callable[[str], float] | None = None,
-    ) -> str | None:
-        """Check the commits of this job under any identity. Returns its own, if it has one.
-
-        ``committed_ns`` dates the last commit of an identity, if the output is a table.
-        """
-        run, identity = self.run, self._context(self.sink).stored_identity()
+    def check_shared(self, output: SharedOutput, *, is_remote: bool) -> str | None:
+        """Check the commits of this job under any identity. Returns its own, if it has one."""
+        identity = self._context(self.sink).stored_identity()
         if identity is not None:
-            self.check_not_ahead(output, output.last_commit(identity))
+            last = output.last_commit(identity)
+            if self.requires_rows and last.id != NO_COMMIT and not output.has_rows():
+                raise self.missing_output(output)
+            if all(receipt.commit < last.id for receipt in self.receipts()):  # else not ahead
+                self.check_not_ahead(output, last)
+        if self.run.is_finished:
+            return identity
         own, known = self._registrations(identity, is_remote=is_remote), output.registrations()
-        alike, lost = self._predecessors(identity, own, known, is_table=committed_ns is not None)
-        is_new = run.history.checkpoint is None
-        if writers := _writers_among(lost, output):
-            last_ns = max(map(committed_ns, writers)) if is_new and committed_ns else None
-            self._require_newer_input(output, last_ns)
-        elif (is_new or own.isdisjoint(known)) and _writers_among(alike, output):
-            run.notes.append(
-                f"warning: {output} has rows of a job with the same name and sources, which the "
-                f"store {run.store} has no record of: if that was this job, its rows now repeat"
-            )
-        # Without consent, a store elsewhere stays registered: its job may be running there.
-        gone = lost if run.allow_duplicates else _at_same_store(lost, own)
-        replaced = {identity, *(entry.identity for entry in gone)}
+        lost = self._predecessors(identity, own, known)
+        if _have_rows(lost, output):
+            self.require_consent(output, ". If this is another job, give it another name")
+        replaced = {identity, *lost}
         removed = [entry for entry in known if entry.identity in replaced and entry not in own]
         if removed or not own.issubset(known):
-            run.writes.append(partial(self._register, output, own, removed))
+            self.run.writes.append(partial(self._register, output, own, removed))
         return identity
 
-    def _require_newer_input(self, output: SharedOutput, committed_ns: float | None) -> None:
-        """Without that, or the user's consent, a job that has lost its store must not run."""
-        oldest_ns = -math.inf if committed_ns is None else self.run.identity.oldest_ns()
-        if (committed_ns or 0) < oldest_ns < math.inf:
-            self.run.notes.append(
-                f"warning: {self._unrecorded(output)}. All input is newer than those rows, so "
-                "it is read as new: rows repeat only if it has them again"
-            )
-            return
-        # An empty folder may only be unmounted, and have the old files later.
-        kind = EmptySourcesError if oldest_ns == math.inf else OutputError
-        self.require_consent(output, kind, ". If this is another job, give it another name")
-
     def _predecessors(
-        self,
-        identity: str | None,
-        own: set[Registration],
-        known: Sequence[Registration],
-        *,
-        is_table: bool,
-    ) -> tuple[list[Registration], list[Registration]]:
-        """The entries with this job's name and sources; and those that count as this job's."""
+        self, identity: str | None, own: set[Registration], known: Sequence[Registration]
+    ) -> set[str]:
+        """The identities under which this job has registered with other stores."""
         run, jobs = self.run, {entry.job for entry in own}
-        alike = [entry for entry in known if entry.job in jobs and entry.identity != identity]
-        if alike:
-            siblings = self._identities()
-            alike = [entry for entry in alike if entry.identity not in siblings]
-        is_new = run.history.checkpoint is None
-        if not is_new and identity and (self.predates_receipts or not own.isdisjoint(known)):
-            return alike, []  # other machines or containers may have stores of the same path
         # A store that replaces this one removes its registration. Release 0.5 made none.
-        is_replaced = identity is not None and all(entry.identity != identity for entry in known)
-        if is_table and run.identity.is_unique and (is_new or is_replaced):
-            # Another pattern is another source, which the first registration does not show.
-            exact = {entry.job for entry in run.identity.registrations[1:]}
-            others = {entry.identity for entry in known if entry.job not in jobs}
-            others -= {entry.identity for entry in alike if entry.job in exact}
-            same = [entry for entry in alike if entry.identity not in others]
-            return alike, list({*same, *_at_same_store(alike, own)})
-        return alike, _at_same_store(alike, own)
+        is_current = self.predates_receipts or any(entry.identity == identity for entry in known)
+        if run.history.checkpoint is not None and identity and is_current:
+            return set()
+        alike = [entry for entry in known if entry.job in jobs and entry.identity != identity]
+        if not alike:
+            return set()
+        # Another pattern is another source, which the first registration does not show.
+        exact = {entry.job for entry in run.registrations[1:]}
+        others = {entry.identity for entry in known if entry.job not in jobs}
+        others -= {entry.identity for entry in alike if entry.job in exact}
+        stores = {entry.store for entry in own}
+        others -= {entry.identity for entry in alike if entry.store in stores}
+        return {entry.identity for entry in alike} - others - self._identities()
 
     def _registrations(self, identity: str | None, *, is_remote: bool) -> set[Registration]:
         # Several machines may each have a store of this path, and write to one output.
         is_local_store = is_remote and not is_uri(str(self.run.store))
         host = f"{zlib.crc32(platform.node().encode()):08x}" if is_local_store else ""
         return {
-            Registration(entry.job, entry.store and entry.store + host, identity or "")
-            for entry in self.run.identity.registrations
+            Registration(entry.job, entry.store + host, identity or "")
+            for entry in self.run.registrations
         }
 
     def _register(
@@ -396,15 +357,36 @@ class OutputCheck:
             return False
         if any(receipt.commit == last.id for receipt in self.receipts()):
             return False
+        if self.has_marker(self.marker("known", last.id)):
+            return False
         retained = dict(records(StoreLog(self.run.store, self.run.job)))
-        for number, record in retained.items():
-            is_unreadable = isinstance(record, str)
-            has_accepted = isinstance(record, Generation) and not record.nodes
-            if is_unreadable or (has_accepted and number > last.id.record):
-                return False
-            if isinstance(record, Checkpoint) and last.writer in json.dumps(record.transactions):
-                return False
-        return any(number <= last.id.epoch for number in retained)  # else the evidence is trimmed
+        if any(isinstance(record, str) for record in retained.values()):  # unreadable
+            return False
+        is_known = any(  # an overlapping run may have added records
+            isinstance(record, Checkpoint) and last.writer in json.dumps(record.transactions)
+            for record in retained.values()
+        )
+        if self.run.is_from_0_7 and (is_known or _migrates_as_known(last.id, retained)):
+            self._remember(last.id)
+            return False
+        return not is_known
+
+    def marker(self, kind: str, commit: CommitId) -> str:
+        """The name of an empty object in the store that says something about a commit."""
+        return f"{sink_prefix(self.run.job, self.sink)}{kind}-{commit.epoch}-{commit.number}.commit"
+
+    def has_marker(self, marker: str) -> bool:
+        """Whether the store has this :meth:`marker`."""
+        return marker in self.run.store.names(marker)
+
+    def _remember(self, commit: CommitId) -> None:
+        """Record a commit of the output that the job continues after, but has no receipt for."""
+
+        def write() -> None:
+            with suppress(AlreadyExistsError):
+                self.run.store.create(self.marker("known", commit), b"")
+
+        self.run.writes.append(write)
 
     def receipts(self) -> list[Receipt]:
         """The sink's receipts in the last checkpoint."""
@@ -413,34 +395,54 @@ class OutputCheck:
         keys = (key for key in positions if key.startswith(receipt_prefix(self.sink)))
         return [msgspec.convert(positions[key], Receipt) for key in keys]
 
-    def _unrecorded(self, output: object) -> str:
-        job, store = self.run.job, self.run.store
-        return f"{output} has rows of the job {job!r} that its store {store} has no record of"
-
-    def require_consent(
-        self, output: object, kind: type[OutputError] = OutputError, hint: str = ""
-    ) -> None:
+    def require_consent(self, output: object, hint: str = "") -> None:
         """Refuse an output with rows that the store lacks, unless the run allows duplicates."""
-        problem = self._unrecorded(output)
+        job, store = self.run.job, self.run.store
+        problem = f"{output} has rows of the job {job!r} that its store {store} has no record of"
+        if self.run.is_finished:
+            raise OutputError(f"{problem}, and the job has already finished: {START_OVER}")
         if not self.run.allow_duplicates:
-            raise kind(
+            raise OutputError(
                 f"{problem}: the store is missing, or an older copy. Put the latest store back; or "
                 f"run once with {ALLOW_DUPLICATES_OPTION}, which may write those rows again but "
                 f"loses none; or {START_OVER}{hint}"
             )
         self.run.notes.append(f"warning: {problem}: they may now be written again")
 
+    def lacks_rows(
+        self, output: object, marker: str, cause: str = "the output is missing, or an older copy"
+    ) -> OutputError:
+        """The error for an output that is behind the store. ``marker`` accepts the loss."""
+        if self.run.is_finished:
+            return self.missing_output(output)
+        return OutputError(
+            f"{output} lacks rows that the job {self.run.job!r} has written: {cause}. Put the "
+            "latest output back; or, to write all rows again, use a new store and run once with "
+            f"{ALLOW_DUPLICATES_OPTION}; or, to continue without those rows, create the empty file "
+            f"{marker}"
+        )
 
-def _at_same_store(jobs: Iterable[Registration], own: set[Registration]) -> list[Registration]:
-    stores = {entry.store for entry in own if entry.store}
-    return [job for job in jobs if job.store in stores]
+    def missing_output(self, output: object) -> OutputError:
+        """Like :meth:`lacks_rows`, for a job that cannot continue."""
+        return OutputError(
+            f"{output} lacks rows that the job {self.run.job!r} has written, and the job has "
+            f"already finished. Put the output back, or {START_OVER}"
+        )
 
 
-def _writers_among(jobs: Sequence[Registration], output: SharedOutput) -> set[str]:
-    """The identities that have committed, unless the output was emptied since."""
-    identities = {job.identity for job in jobs}
-    writers = {identity for identity in identities if output.last_commit(identity).id != NO_COMMIT}
-    return writers if writers and output.has_rows() else set()
+def _migrates_as_known(commit: CommitId, retained: Mapping[int, object]) -> bool:
+    """Releases up to 0.7.0 wrote no markers, so only their log can show a foreign commit."""
+    for number, record in retained.items():
+        has_accepted = isinstance(record, Generation) and not record.nodes
+        if has_accepted and number > commit.record:
+            return True
+    return all(number > commit.epoch for number in retained)
+
+
+def _have_rows(identities: Iterable[str], output: SharedOutput) -> bool:
+    """Whether any of them has committed, unless the output was emptied since."""
+    commits = (output.last_commit(identity).id for identity in identities)
+    return any(commit != NO_COMMIT for commit in commits) and output.has_rows()
 
 
 OUTPUT_CHECK: Final[ContextVar[OutputCheck | None]] = ContextVar("output_check", default=None)

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Final, TypeVar
 
 import pyarrow as pa
 
-from laminar.flow.connectors.marks import MARKS, RECOVERED, lacks_rows, last_marked, read_marks
+from laminar.flow.connectors.marks import RECOVERED, lacks_rows, last_marked, read_marks
 from laminar.flow.connectors.output_check import (
-    NO_COMMIT,
     CommitId,
     LastCommit,
     OutputCheck,
@@ -20,8 +18,6 @@ from laminar.flow.connectors.output_check import (
 )
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.io.commit.tables import Table, table_errors
-from laminar.io.location import below
-from laminar.io.read.listing import objects_below
 from laminar.io.read.tables.delta_transactions import transaction_versions
 from laminar.io.write.segments import SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
@@ -75,9 +71,7 @@ class TableCheck:
 
     def run(self) -> None:
         """Raises :class:`~laminar.errors.OutputError` if the table is ahead or behind."""
-        identity = self._check.check_shared(
-            self, is_remote=not self._files.is_local, committed_ns=self._committed_ns
-        )
+        identity = self._check.check_shared(self, is_remote=not self._files.is_local)
         expected = self._check.expected(self._sink)
         if identity is None or expected is None:
             return
@@ -87,15 +81,8 @@ class TableCheck:
         if accepted >= expected.commit or (exists and self._has_all_parts(expected)):
             return
         recorded = self._last_recorded(identity, suffixes=("", RECOVERED))
-        if recorded > expected.commit:  # an earlier run has passed this check, and then committed
-            return
-        is_recreated = exists and recorded == NO_COMMIT and last_marked(marks).id >= expected.commit
-        if not is_recreated:
+        if recorded <= expected.commit:  # else an earlier run has passed this check, and committed
             raise lacks_rows(self, self._store_of(identity), self._check)
-        self._check.run.notes.append(
-            f"warning: the table at {self} has no record of this job's earlier commits: if it was "
-            "recreated, it lacks their rows"
-        )
 
     def last_commit(self, identity: str) -> LastCommit:
         """See :class:`.SharedOutput`. A mark precedes each commit, and costs less to find."""
@@ -116,14 +103,6 @@ class TableCheck:
         """See :class:`.SharedOutput`."""
         with self._sink.errors():
             register_in(self._files, added, removed)
-
-    def _committed_ns(self, identity: str) -> float:
-        """A mark is written after its rows were read. Without one, no input is known to be new."""
-        marks = objects_below(below(self._sink.path, self._store_of(identity).prefix + MARKS))
-        if not marks:
-            return math.inf
-        latest_ns = max(modified_ns for _, modified_ns in marks.values())
-        return latest_ns if latest_ns % 10**9 else latest_ns + 10**9  # it was rounded down
 
     def _has_all_parts(self, expected: Receipt) -> bool:
         slots, known = expected.writers, {}

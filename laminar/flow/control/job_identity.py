@@ -6,21 +6,16 @@ Tables and topics keep these digests, so their inputs must not change between re
 from __future__ import annotations
 
 import json
-import math
 import os
 import re
-import time
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import datetime
-from functools import partial
 from typing import Final
 
 from laminar.flow.connectors.file_sources import Files
-from laminar.flow.connectors.output_check import JobIdentity, Registration
-from laminar.flow.connectors.sources import Source
+from laminar.flow.connectors.output_check import Registration
+from laminar.flow.connectors.sources import Batches, Source
 from laminar.flow.connectors.watching.source import Folder
-from laminar.flow.connectors.watching.watcher import CLOCK_SKEW_S_MAX
 from laminar.flow.control.traits import digest, target_of, traits_of
 from laminar.flow.stream import DEFAULT_NAME
 from laminar.state.snapshot import Json
@@ -30,17 +25,22 @@ _MODIFICATION_TIME: Final = re.compile(r'(": "\d+) -?\d+(?= )')
 """The second word of a file's fingerprint."""
 
 
-def identity_of(job: str, store: Store, planned: Sequence[tuple[Source, Json]]) -> JobIdentity:
-    """Each source comes with what it has planned."""
+def registrations_of(
+    job: str, store: Store, planned: Sequence[tuple[Source, Json]]
+) -> tuple[Registration, ...]:
+    """The registrations of a job. Each source comes with what it has planned.
+
+    The first is that of release 0.6. The others are for the paths as they are spelled, and for the
+    places to which they lead. They ignore the content of files, since an input may have grown.
+    """
     sources, place = [source for source, _ in planned], str(store).rstrip("/")
-    is_unique = job != DEFAULT_NAME and all(map(_may_repeat, sources))
-    # The same path may hold other files each day. Without a name, each set of them is another job.
     files = [facts if isinstance(source, Files) else None for source, facts in planned]
-    spelled = _registration(job, place, sources, files)
-    details = list(map(_pattern_of, sources)) if is_unique else files
-    exact = _registration(job, place, sources, details)
-    real = _registration(job, _real(place), list(map(_without_links, sources)), details)
-    return JobIdentity((spelled, exact, real), is_unique, partial(_oldest_of_all_ns, sources))
+    details = [_detail_of(source, job) for source in sources]
+    return (
+        _registration(job, place, sources, files),
+        _registration(job, place, sources, details),
+        _registration(job, _real(place), list(map(_without_links, sources)), details),
+    )
 
 
 def _registration(
@@ -51,35 +51,19 @@ def _registration(
         traits = traits_of(source) if target_of(source) else source.kind
         described.append(json.dumps([traits, facts], sort_keys=True))
     exact = repr([job, *sorted(described)])
-    # Files that differ only in their times may be new data, so they cause a warning, not an error.
     timeless = _MODIFICATION_TIME.sub(r"\1", exact)
-    is_known = all(map(target_of, sources))
-    return Registration(digest(timeless), digest(store + exact) if is_known else "")
+    return Registration(digest(timeless), digest(store + exact))
 
 
-def _may_repeat(source: Source) -> bool:
-    """Whether a new job gets the rows that an earlier one got from an equal source."""
-    return bool(target_of(source)) and getattr(source, "start", None) != "latest"
-
-
-def _pattern_of(source: Source) -> str | None:
-    return source.wanted.pattern if isinstance(source, Folder) else None
-
-
-def _oldest_of_all_ns(sources: Sequence[Source]) -> float:
-    """Infinite if all sources are empty. If only some are, nothing is known of their input."""
-    times = set(map(_oldest_ns, sources))
-    return -math.inf if math.inf in times and len(times) > 1 else min(times)
-
-
-def _oldest_ns(source: Source) -> float:
-    if isinstance(source, Files | Folder):
-        oldest_ns = source.oldest_ns()
-        # Such files may have been dated in the future when they were read, too.
-        is_in_future = time.time() + CLOCK_SKEW_S_MAX < oldest_ns / 1e9 < math.inf
-        return -math.inf if is_in_future else oldest_ns
-    start = getattr(source, "start", None)  # of Kafka, which is an optional extra
-    return start.timestamp() * 1e9 if isinstance(start, datetime) else -math.inf
+def _detail_of(source: Source, job: str) -> str | None:
+    """What tells apart sources of one kind and location."""
+    if isinstance(source, Folder):
+        return source.wanted.pattern
+    if job != DEFAULT_NAME or target_of(source):
+        return None
+    # Without a location or a job name, only the name of the user's code is left.
+    code = source.function if isinstance(source, Batches) else source
+    return str(getattr(code, "__name__", type(code).__name__))
 
 
 def _without_links(source: Source) -> Source:

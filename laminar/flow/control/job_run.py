@@ -11,9 +11,8 @@ from functools import partial
 from laminar.checkpoint.history import read_history
 from laminar.checkpoint.log import StoreLog
 from laminar.config import JobConfig
-from laminar.flow.connectors.output_check import EmptySourcesError
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.control.preparation import AVAILABLE_NOW_OPTION, check_finished, prepared
+from laminar.flow.control.preparation import prepared
 from laminar.flow.control.progress_display import LOG_INTERVAL_S, outcome, show
 from laminar.flow.control.scheduled_runs import PlannedLog, end_run, has_nothing_to_do
 from laminar.flow.control.supervisor import Progress, Supervisor, progress_without_workers
@@ -62,6 +61,8 @@ class JobRun:
         from laminar.flow.control.failover import Outcome, run_in_turn
 
         begin, result = partial(self._begin, host), Outcome(self.store, self.name)
+        if result.is_finished():  # a standby would not compare the job with its store
+            return self.run(host)
         return self._run_to_end(partial(run_in_turn, node, result, host, begin, self._notify))
 
     def _begin(self, host: Host) -> Callable[[], Supervisor] | None:
@@ -69,27 +70,24 @@ class JobRun:
         log = StoreLog(store, name)
         history = read_history(log)
         at = history.checkpoint
+        plan = prepared(
+            self.job,
+            store,
+            name,
+            resuming=at is not None or history.finished,
+            at=at,
+            on_note=notify,
+            available_now=self._available_now,
+            history=history,
+            workers=self.local_workers,
+            allow_duplicates=self.allow_duplicates,
+            allow_incomplete=self.allow_incomplete,
+        )
         if history.finished:
-            self._report_finished(check_finished(self.job, store, name, at))
-            return None
-        try:
-            plan = prepared(
-                self.job,
-                store,
-                name,
-                resuming=at is not None,
-                at=at,
-                on_note=notify,
-                available_now=self._available_now,
-                history=history,
-                workers=self.local_workers,
-                allow_duplicates=self.allow_duplicates,
-                allow_incomplete=self.allow_incomplete,
+            notify(
+                f"the job {name!r} has already finished, so nothing was written. To run it again, "
+                f"{START_OVER}"
             )
-        except EmptySourcesError:
-            if not self._available_now:
-                raise
-            notify("caught up: there is no input")  # the next run repeats the check
             return None
         if self._available_now and at is not None and has_nothing_to_do(plan, store, name, at):
             notify(f"caught up: nothing is new since checkpoint {at.id}")
@@ -109,17 +107,6 @@ class JobRun:
             log=PlannedLog(store, name, plan.newest_record) if self._available_now else log,
             worker_arguments=self.worker_arguments,
         )
-
-    def _report_finished(self, unread: Sequence[str]) -> None:
-        self._notify(
-            f"the job {self.name!r} has already finished, so nothing was written and changes to it "
-            f"have no effect: {START_OVER}"
-        )
-        for source in unread:
-            self._notify(
-                f"warning: the {source} has unread input. A job reads what is new in each run if "
-                f"it has {AVAILABLE_NOW_OPTION} from its first run on"
-            )
 
     def _run_to_end(self, work: Callable[[], Awaitable[Progress | None]]) -> Progress | None:
         try:

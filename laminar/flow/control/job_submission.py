@@ -77,8 +77,8 @@ def run(
     takes over if this one dies.
 
     Returns the final progress, or None if the job had already finished. Raises
-    :class:`~laminar.errors.ConfigError` if the job is incompatible with its checkpoint, and
-    :class:`~laminar.errors.JobError` if it fails.
+    :class:`~laminar.errors.ConfigError` if the job is incompatible with its checkpoint or was
+    edited after it finished, and :class:`~laminar.errors.JobError` if it fails or lacks an output.
     """
     _check_arguments(workers, node, on, available_now=available_now)
     network = NetworkOptions(wire_compression, ports, interface, encryption)

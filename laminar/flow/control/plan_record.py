@@ -10,6 +10,7 @@ import msgspec
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError
 from laminar.flow.connectors.known_paths import KnownPaths, Place
 from laminar.flow.connectors.sources import START_OVER
+from laminar.flow.control.job_definition import Definition
 from laminar.flow.control.plan_migration import (
     GRAPH_FORMAT,
     TEXT_FORMAT,
@@ -59,6 +60,8 @@ class PlanRecord(_Header, omit_defaults=True):
     """By source; see :attr:`.Outputs.excluded`."""
     linked: dict[str, Place] = {}
     """See :attr:`.KnownPaths.linked`."""
+    definition: Definition | None = None
+    """Of the latest run; None up to release 0.7.0."""
 
     def known_paths(self) -> KnownPaths:
         """The local sources and sinks of the latest run."""

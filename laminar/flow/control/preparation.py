@@ -19,9 +19,10 @@ from laminar.errors import ConfigError, InputError, JobTakenError
 from laminar.flow.connectors.known_paths import KnownPaths, using
 from laminar.flow.connectors.output_check import JobCheck
 from laminar.flow.connectors.source_context import Outputs, as_first_run, sources_prefix
-from laminar.flow.connectors.sources import START_OVER, ResumableSource
+from laminar.flow.connectors.sources import START_OVER, FixedSource, ResumableSource
 from laminar.flow.control.job_changes import check_changes, check_checkpoint, check_complete
-from laminar.flow.control.job_identity import identity_of
+from laminar.flow.control.job_definition import Definition, definition_of, edit_of, edit_of_migrated
+from laminar.flow.control.job_identity import registrations_of
 from laminar.flow.control.plan_record import (
     COMMIT_ORDER_FORMAT,
     FORMAT,
@@ -74,6 +75,7 @@ def prepared(
     Raises :class:`~laminar.errors.ConfigError` when its steps cannot resume,
     :class:`~laminar.errors.InputError` when its inputs have changed, and
     :class:`~laminar.errors.OutputError` when an output does not match the log's ``history``.
+    A job that has finished must be unchanged, and nothing is stored for it.
     """
     record = read_record(store, name) if resuming else None
     paths = record.known_paths() if record else KnownPaths((), {})
@@ -81,11 +83,15 @@ def prepared(
     known = record.excluded if record else {}
     with using(paths):
         plan, graph = _plan_of(job, record)
-        plan.available_now = available_now
-        plan.is_committed = at is not None and is_committed(store, name, at)
-        match = _Match([], graph, 0, [])
-        if record is not None:
-            match = _match(plan, graph, record, name, at, allow_incomplete=allow_incomplete)
+        plan.available_now = available_now and not history.finished
+        plan.is_committed = history.finished or (at is not None and is_committed(store, name, at))
+        definition, match = definition_of(job), _Match([], graph, 0, [])
+        if record:
+            may_add = allow_incomplete or history.finished  # then any change is refused below
+            match = _match(plan, graph, definition, record, name, at, allow_incomplete=may_add)
+        is_finished = history.finished or _has_read_all(plan, match)
+        if record and is_finished:
+            _check_unchanged(job, definition, record, match, name)
         outputs = {
             source: reached._replace(store=own_folder, excluded=dict(known.get(source, {})))
             for source, reached in outputs_by_source(plan, open_table).items()
@@ -99,9 +105,11 @@ def prepared(
         store,
         name,
         history,
-        identity_of(name, store, planned_sources),
+        registrations_of(name, store, planned_sources),
         is_committed=plan.is_committed,
         has_merged_records=record is not None and record.format < COMMIT_ORDER_FORMAT,
+        is_from_0_7=record is not None and record.definition is None,
+        is_finished=is_finished,
         workers=workers,
         allow_duplicates=allow_duplicates,
         open_table=open_table,
@@ -109,45 +117,75 @@ def prepared(
     resumed_sinks = {node.key[1] for node in match.before if node.key[0] == "sink"}
     with using(paths):
         _inspect_sinks(plan, resumed_sinks, check, resuming=bool(record and record.inputs))
+    if history.finished:
+        _check_nothing_unread(plan, store, name, at)
+        return plan
     if record is None:
         if available_now and read_history(StoreLog(store, name)).checkpoint is not None:
             raise JobTakenError(f"another process has started the job {name!r} meanwhile")
         for left in store.names(sources_prefix(name)):  # by a run that ended before any checkpoint
             store.delete(left)
-        updated = PlanRecord(FORMAT, inputs, plan.shared, graph)
-    elif match.now != record.graph:
-        superseded = None if at is None else Superseded(at.id, match.before)
-        first = match.first_new_number
-        updated = PlanRecord(FORMAT, inputs, plan.shared, match.now, superseded, first)
-    elif record.format < FORMAT:  # an older release would misread the state that this one writes
-        updated = msgspec.structs.replace(record, format=FORMAT, inputs=inputs)
-    else:
-        updated = record
-    if updated is not record or excluded != known or paths.linked != updated.linked:
-        updated = msgspec.structs.replace(updated, excluded=excluded, linked=paths.linked)
+    plan.newest_record = check.settle()  # first, since the plan says that the store is migrated
+    updated = _updated(record, match, inputs, plan, at)
+    updated = msgspec.structs.replace(
+        updated, excluded=excluded, linked=paths.linked, definition=definition
+    )
+    if updated != record:
         write_record(store, name, updated)
-    plan.newest_record = check.settle()
     if on_note is not None:
         for note in (*match.notes, *check.notes):
             on_note(note)
     return plan
 
 
-def check_finished(job: Job, store: Store, name: str, at: Checkpoint | None) -> list[str]:
-    """Name the sources of a finished job that have unread input. Writes nothing.
+def _updated(
+    record: PlanRecord | None,
+    match: _Match,
+    inputs: dict[str, Json],
+    plan: Plan,
+    at: Checkpoint | None,
+) -> PlanRecord:
+    if record is None:
+        return PlanRecord(FORMAT, inputs, plan.shared, match.now)
+    if match.now != record.graph:
+        superseded = None if at is None else Superseded(at.id, match.before)
+        first = match.first_new_number
+        return PlanRecord(FORMAT, inputs, plan.shared, match.now, superseded, first)
+    if record.format < FORMAT:  # an older release would misread the state that this one writes
+        return msgspec.structs.replace(record, format=FORMAT, inputs=inputs)
+    return record
 
-    Raises what :func:`prepared` would for other steps or inputs.
-    """
-    record = read_record(store, name)
-    with using(record.known_paths()):
-        plan, graph = _plan_of(job, record)
-        _match(plan, graph, record, name, at)
-        _inspect_sources(plan, record.inputs, outputs_by_source(plan))
-    return [
-        f"{stage.source.kind} source {target_of(stage.source) or stage.name!r}"
-        for stage in plan.sources
-        if at is not None and has_unread(stage, store, name, at)
-    ]
+
+def _has_read_all(plan: Plan, match: _Match) -> bool:
+    """Whether a scheduled run has left nothing for any later one, which finishes the job too."""
+    earlier = {node.key[1] for node in match.before if node.key[0] == "source"}
+    if not plan.is_committed or earlier != {stage.name for stage in plan.sources}:
+        return False
+    return all(isinstance(stage.source, FixedSource) for stage in plan.sources)
+
+
+def _check_unchanged(
+    job: Job, definition: Definition, record: PlanRecord, match: _Match, name: str
+) -> None:
+    if record.definition is None:
+        edit = edit_of_migrated(match.before, match.now, record.format)
+    else:
+        edit = edit_of(job, record.definition, definition)
+    if edit is not None:
+        raise ConfigError(
+            f"the job {name!r} has already finished, and has changed since: {edit}. Its output is "
+            f"that of the earlier version. Revert the change, or {START_OVER}"
+        )
+
+
+def _check_nothing_unread(plan: Plan, store: Store, name: str, at: Checkpoint | None) -> None:
+    for stage in plan.sources:
+        if at is not None and has_unread(stage, store, name, at):
+            raise InputError(
+                f"the job {name!r} has already finished, but the {stage.source.kind} source "
+                f"{target_of(stage.source) or stage.name!r} has unread input: {START_OVER}. A job "
+                f"reads what is new in each run if it has {AVAILABLE_NOW_OPTION} from its first run"
+            )
 
 
 def _plan_of(job: Job, record: PlanRecord | None) -> tuple[Plan, Graph]:
@@ -161,18 +199,20 @@ def _plan_of(job: Job, record: PlanRecord | None) -> tuple[Plan, Graph]:
 def _match(
     plan: Plan,
     graph: Graph,
+    definition: Definition,
     record: PlanRecord,
     name: str,
     at: Checkpoint | None,
     *,
-    allow_incomplete: bool = True,
+    allow_incomplete: bool,
 ) -> _Match:
     """Give the steps of ``plan``, which ``graph`` describes, their names in the checkpoint."""
     before = record.graph_at(None if at is None else at.id, plan, name)
     first = max(record.next_number, next_number(before), next_number(record.graph))
+    is_edited = record.definition is not None and not definition.is_same(record.definition)
     try:
-        matches, notes = match_steps(before, graph)
-        notes += check_changes(before, graph, matches, plan)
+        matches = match_steps(before, graph, is_edited=is_edited)
+        notes = check_changes(before, graph, matches, plan)
         rename(plan, graph, matches, first)
         graph = graph_of(plan)
         if at is not None:

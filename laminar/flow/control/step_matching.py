@@ -2,7 +2,8 @@
 
 A step is identified by its name; otherwise by what it is and where its rows come from. Among steps
 that are equal in that, the functions before them and the sinks after them decide. If those
-disagree, the job is refused. Their order matters only if nothing else tells them apart.
+disagree, the job is refused. Their order decides only if nothing else tells them apart, and the job
+is unchanged.
 """
 
 from __future__ import annotations
@@ -54,23 +55,22 @@ class _Pair(NamedTuple):
         return best.upstream == 1 and self.downstream > best.downstream
 
 
-def match_steps(before: Graph, now: Graph) -> tuple[Matches, list[str]]:
-    """The matches, and notes for the user. Raises :class:`Refusal` if they are ambiguous."""
-    return _Matcher(before, now).run()
+def match_steps(before: Graph, now: Graph, *, is_edited: bool = False) -> Matches:
+    """Raises :class:`Refusal` if the matches are ambiguous."""
+    return _Matcher(before, now, is_edited=is_edited).run()
 
 
 class _Matcher:
-    def __init__(self, before: Graph, now: Graph) -> None:
-        self._before, self._now = before, now
+    def __init__(self, before: Graph, now: Graph, *, is_edited: bool) -> None:
+        self._before, self._now, self._is_edited = before, now, is_edited
         self._has_traits = any(node.traits for node in before)  # from flow plan 4 on
         self._old = _evidence(before, traits=True)
         self._new = _evidence(now, traits=self._has_traits)
         self._targets = {node.target for node in now if node.key[0] == "sink"}
         self._matches: Matches = {}
         self._taken: set[Key] = set()
-        self._notes: list[str] = []
 
-    def run(self) -> tuple[Matches, list[str]]:
+    def run(self) -> Matches:
         named = {(node.key[0], node.name): node for node in self._before}
         for node in self._now:
             if node.name and (old := named.get((node.key[0], node.name))):
@@ -81,7 +81,7 @@ class _Matcher:
                 groups[_what(node)].append(node)
             for what, nodes in groups.items():
                 self._match(nodes, [old for old in self._before if _what(old) == what])
-        return self._matches, self._notes
+        return self._matches
 
     def _match(self, nodes: Sequence[Node], olds: Sequence[Node]) -> None:
         found = (self._pair(new, old, len(olds)) for new, old in product(nodes, olds))
@@ -103,18 +103,14 @@ class _Matcher:
         olds = [rival.old for rival in for_new if rival.score == best.score]
         new_steps = [rival.new for rival in for_old if rival.score == best.score]
         by_order = len(olds) == len(new_steps) and len({self._old[step.key] for step in olds}) == 1
+        # Names are exempt, or a job whose constants differ in each run could never get them.
+        if len(olds) > 1 and self._is_edited and not all(step.name for step in new_steps):
+            by_order = False
         if not by_order or any(rival.contradicts(best) for rival in (*for_new, *for_old)):
             raise Refusal(
                 f"it is ambiguous which step continues {best.old}, because there are several "
                 f"like it. Revert the change, {NAMING_REMEDY}"
             )
-        advice = ": give them a name=" if self._has_traits else ""
-        note = (
-            f"only their order tells the steps like {best.old} apart, so it must be that of the "
-            f"previous run{advice}"
-        )
-        if len(olds) > 1 and note not in self._notes:
-            self._notes.append(note)
 
     def _pair(self, new: Node, old: Node, candidates: int) -> _Pair | None:
         if new.key in self._matches or old.key in self._taken or (new.name and old.name):

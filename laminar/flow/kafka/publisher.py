@@ -16,7 +16,7 @@ import msgspec
 import pyarrow as pa
 from confluent_kafka import KafkaError, KafkaException
 
-from laminar.errors import NotFoundError, OutputError
+from laminar.errors import CorruptObjectError, NotFoundError, OutputError
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
     UNKNOWN_TOPIC,
@@ -35,6 +35,7 @@ ATTEMPTS_MAX: Final = 8
 _FENCED: Final = (KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH)
 _UNASSIGNED: Final = -1
 """In place of a partition: the partitioner chooses."""
+_ACCEPTED: Final = ".accepted"
 _SCATTERING: Final = "consistent_random"
 _MURMUR2_OF_EMPTY_KEY: Final = 275_646_681
 
@@ -111,28 +112,34 @@ class Publisher:
         # Not by sequence alone: a store that was restored from a backup repeats sequences.
         if last is not None and last.name == prepared.name and last.part >= part:
             return
+        batches: Iterable[pa.RecordBatch] = ()
         try:
             data = store.read(stored)
-        except NotFoundError:
+            verify(stored, data, prepared.checksums[part])
+            batches = pa.ipc.open_stream(data)
+        except (NotFoundError, CorruptObjectError) as error:
             last = last_commit(self._cluster, self._commit_topic, name)
             if last is not None and (last.sequence, last.part) >= (prepared.sequence, part):
                 return
-            raise OutputError(
-                f"{store}/{stored} is missing, and topic {self._commit_topic!r} has no record of "
-                "its commit. Restore whichever was deleted, or create that file empty to continue "
-                "without its rows"
-            ) from None
+            self._accept_loss(store, stored, is_missing=isinstance(error, NotFoundError))
         producer = self._producers[name]
-        if data.size:
-            verify(stored, data, prepared.checksums[part])
-        else:
-            _log.warning("%s/%s is empty: continuing without its rows", store, stored)
         record = CommitRecord(prepared.name, prepared.sequence, part)
         producer.begin_transaction()
         producer.produce(self._commit_topic, msgspec.json.encode(record), name, 0)
-        self._produce(producer, pa.ipc.open_stream(data) if data.size else ())
+        self._produce(producer, batches)
         producer.commit_transaction()  # bounded by transaction.timeout.ms
         self._last[name] = record
+
+    def _accept_loss(self, store: Store, stored: str, *, is_missing: bool) -> None:
+        """Requires a file of its own: a crash or an interrupted copy can leave a part empty."""
+        problem = f"{store}/{stored} is {'missing' if is_missing else 'corrupt'}"
+        if not store.names(stored + _ACCEPTED):
+            raise OutputError(
+                f"{problem}, and topic {self._commit_topic!r} has no record of its commit. Restore "
+                "whichever was damaged; or, to continue without its rows, create the empty file "
+                f"{store}/{stored}{_ACCEPTED}"
+            ) from None
+        _log.warning("%s: continuing without its rows", problem)
 
     def _produce(self, producer: Any, batches: Iterable[pa.RecordBatch]) -> None:
         produce, topic = producer.produce, self._topic

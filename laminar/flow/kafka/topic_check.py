@@ -35,16 +35,19 @@ class TopicCheck:
         return f"the topic {self._topic!r}"
 
     def run(self, check: OutputCheck, expected: Receipt | None) -> None:
-        """Raises :class:`~laminar.errors.OutputError` if the topic is ahead of the store.
-
-        One that is behind gets a warning, since its consumers may have all its messages.
-        """
+        """Raises :class:`~laminar.errors.OutputError` if the topic is ahead or behind."""
         identity = check.check_shared(self, is_remote=True)
-        if identity and expected and not self._has_commit(identity, expected):
-            check.run.notes.append(
-                f"warning: the topic {self._commit_topic!r} has no record of this job's last "
-                f"commit: if {self} was lost or restored too, it lacks rows"
-            )
+        if not (identity and expected):
+            return
+        if not self._has_commit(identity, expected):
+            cause = f"the topic {self._commit_topic!r} has no record of its last commit"
+        elif not self.has_rows():
+            cause = "the topic was deleted or recreated"
+        else:
+            return
+        marker = check.marker("accepted", expected.commit)
+        if not check.has_marker(marker):
+            raise check.lacks_rows(self, f"{str(check.run.store).rstrip('/')}/{marker}", cause)
 
     def _has_commit(self, identity: str, expected: Receipt) -> bool:
         """Each worker publishes its part of a commit in a transaction of its own."""

@@ -33,6 +33,7 @@ from laminar.flow.kafka.clients import (
 from laminar.flow.kafka.commit_log import ensure_commit_topic, topic_config
 from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimits
 from laminar.flow.kafka.formats.interface import Format
+from laminar.flow.kafka.partitioner import PARTITIONERS, partitioner_of
 from laminar.flow.kafka.pending import PendingMessages, Prepared
 from laminar.flow.kafka.publisher import Publisher
 from laminar.flow.kafka.sink_migration import MigrationPublisher
@@ -46,7 +47,6 @@ P = TypeVar("P", bound=Publisher)
 
 _log = logging.getLogger(__name__)
 
-PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
 CREATION_TIMEOUT_S: Final = 5.0
 
 
@@ -63,6 +63,7 @@ class TopicSink:
     format: Format | None = None
     key: str | None = None
     headers: tuple[str, ...] = ()
+    deleted: str | None = None
     commit_topic: str | None = None
     outage_timeout_s: float | None = None
     limits: TopicLimits = field(default_factory=TopicLimits)
@@ -79,6 +80,8 @@ class TopicSink:
                 os.makedirs(self.waiting, exist_ok=True)
             except OSError as error:
                 raise OutputError(f"cannot write to {self.waiting}: {error.strerror}") from error
+        check, given = OUTPUT_CHECK.get(), self.settings.get("partitioner")
+        partitioner = partitioner_of(self.topic, given, check and check.run, resuming=resuming)
         with self._cluster.failing_as(OutputError):
             admin = replace(self._cluster, verbose=True).admin(auto_create=True)
             replicas = self._replicas(admin)
@@ -88,10 +91,10 @@ class TopicSink:
             else:
                 ensure_commit_topic(admin, self._commit_topic, replicas)
                 limits = self._limits(admin)
-            if (check := OUTPUT_CHECK.get()) is not None:
+            if check is not None:
                 topic = TopicCheck(self._cluster, self.topic, self._commit_topic)
                 topic.run(check, check.expected(self))
-        return replace(self, limits=limits)
+        return replace(self, limits=limits, settings={**self.settings, "partitioner": partitioner})
 
     def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
         """See :class:`.CheckedSink`."""
@@ -221,7 +224,9 @@ class TopicSink:
 
     @cached_property
     def _encoder(self) -> MessageEncoder:
-        return MessageEncoder(self.topic, self.format, self.key, self.headers, self.limits)
+        return MessageEncoder(
+            self.topic, self.format, self.key, self.headers, self.limits, self.deleted
+        )
 
     @cached_property
     def _counter(self) -> Iterator[int]:
@@ -242,6 +247,7 @@ def sink(
     format: Format | None = None,  # noqa: A002 - the usual name
     key: str | None = None,
     headers: str | Sequence[str] = (),
+    deleted: str | None = None,
     partitioner: Literal["crc32", "murmur2"] | None = None,
     commit_topic: str | None = None,
     outage_timeout_s: float | None = None,
@@ -250,8 +256,11 @@ def sink(
 
     The message value is the row in ``format``, or else the string or binary column ``value``.
     ``key`` and ``headers`` name columns, which are sent as text unless they are binary; the
-    default key is the column ``key``, if there is one. ``partitioner`` is librdkafka's ``"crc32"``
-    by default, or the Java client's ``"murmur2"``; with both, equal keys share a partition.
+    default key is the column ``key``, if there is one. If the boolean column ``deleted`` is true,
+    the row becomes a tombstone; the column itself is not written.
+
+    ``partitioner`` is the Java client's ``"murmur2"`` by default, or librdkafka's ``"crc32"``; with
+    both, equal keys share a partition. A job keeps the partitioner of its first run.
 
     Rows wait for their checkpoint in the checkpoint store, or in the folder ``waiting``. Commits
     are recorded in the compacted ``commit_topic``, by default ``_laminar-commits-TOPIC``, which is
@@ -274,6 +283,7 @@ def sink(
         format=format,
         key=key,
         headers=names(headers),
+        deleted=deleted,
         commit_topic=commit_topic,
         outage_timeout_s=outage_timeout_s,
     )

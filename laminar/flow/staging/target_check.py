@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from abc import abstractmethod
 from functools import partial
 
@@ -34,8 +33,7 @@ class RecordingTable(SharedOutput):
         """While a job is planned, refuse a table that is ahead of its store, or behind it."""
         if (check := OUTPUT_CHECK.get()) is None:
             return
-        # New input is no reason to continue without the store: its totals would replace full ones.
-        identity = check.check_shared(self, is_remote=is_remote, committed_ns=lambda _: math.inf)
+        identity = check.check_shared(self, is_remote=is_remote)
         if identity is None:
             return
         run = check.run

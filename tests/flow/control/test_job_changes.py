@@ -3,6 +3,7 @@
 import json
 import random
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -240,10 +241,21 @@ def test_a_stateful_step_is_added_only_if_it_gets_all_rows(run):
     assert len(run(flow.combine(copy, own, table), positions=positions).sources) == 2
 
 
-def test_indistinguishable_steps_resume_in_order_with_a_note(run):
-    job = flow.read(flow.batches(iter)).union(flow.read(flow.batches(iter)))
-    assert lineages(run(job)) == lineages(run(job))
-    assert "only their order tells the steps like the batches source apart" in run.notes[0]
+def test_steps_that_only_their_order_tells_apart_must_keep_it_until_they_have_names(run):
+    def union(*values, has_names=False):
+        first, second = (
+            flow.read(
+                flow.batches(partial(map, [value] * 20)), name=value if has_names else None
+            )  # traits do not cover so long a list
+            for value in values
+        )
+        return first.union(second)
+
+    assert lineages(run(union("a", "b"))) == lineages(run(union("a", "b")))
+    with pytest.raises(ConfigError, match=r"ambiguous which step continues.*give them a name="):
+        run(union("b", "a"))
+    assert [it.name for it in run(union("a", "b", has_names=True)).sources] == ["0", "1"]
+    assert [it.name for it in run(union("b", "a", has_names=True)).sources] == ["1", "0"]
 
 
 @seeds(5, 50)

@@ -53,8 +53,8 @@ def test_a_finished_job_does_not_run_again(numbers):
     totals = flow.read(flow.files(numbers / "in")).key_by("n").at_end()
     moved = totals.aggregate(count="count").write(flow.parquet(numbers / "new"))
     for changed in (moved, counting(numbers, count="count", sum=("n", "sum"))):
-        assert flow.run(changed, store=numbers / "state", on_event=events.append) is None
-        assert "changes to it have no effect" in events.pop()
+        with pytest.raises(ConfigError, match="has already finished, and has changed since"):
+            flow.run(changed, store=numbers / "state")
     assert not (numbers / "new").exists()
     assert stored == {path: path.read_bytes() for path in numbers.rglob("*") if path.is_file()}
     with pytest.raises(ConfigError, match="changed since its checkpoint"):

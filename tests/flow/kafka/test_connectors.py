@@ -14,7 +14,7 @@ from laminar.errors import ConfigError, NewerFormatError, OutputError
 from laminar.flow import kafka
 from laminar.flow.kafka import topic_reader
 from laminar.flow.operators import grouping
-from tests.flow.kafka.topics import consume, produce
+from tests.flow.kafka.topics import consume, murmur2, produce
 
 UNUSED = "127.0.0.1:1"
 
@@ -53,18 +53,22 @@ def test_wide_messages_are_read_in_bounded_batches_with_exact_positions(servers,
     assert found == values
 
 
-def test_equal_keys_share_a_partition_in_all_commits(servers, tmp_path):
+@pytest.mark.parametrize("partitioner", [None, "crc32"])
+def test_equal_keys_share_a_partition_in_all_commits(servers, tmp_path, partitioner):
     keys = ["", "a", "\0", "é"]
     settings = {"sticky.partitioning.linger.ms": 0}
-    sink = kafka.sink(servers, "t", waiting=tmp_path, settings=settings).planned(resuming=False)
+    sink = kafka.sink(servers, "t", waiting=tmp_path, settings=settings, partitioner=partitioner)
+    sink = sink.planned(resuming=False)
     for epoch in (1, 2):
         sink.commit([prepare(sink, epoch, key=[*keys, None] * 20, value=["v"] * 100)])
     partitions = defaultdict(set)
     for message in consume(servers, "t", 200):
         partitions[message.key()].add(message.partition())
     assert len(partitions.pop(None)) > 1
-    # Other keys stay where earlier releases put them. Java's hash of the empty key is 275646681.
-    assert partitions == {it.encode(): {crc32(it.encode()) % 4 if it else 1} for it in keys}
+    hashed = crc32 if partitioner else murmur2
+    assert partitions == {
+        it.encode(): {(hashed if it else murmur2)(it.encode()) % 4} for it in keys
+    }
 
 
 def test_start_offsets_are_requested_again_while_a_leader_moves():
@@ -103,6 +107,8 @@ def test_abandon_removes_only_its_own_undecided_transactions(tmp_path):
         ({"headers": ["h"]}, {"value": ["a"], "h": ["x" * 10**6]}, "exceeds the limit"),
         ({"format": kafka.json()}, {"n": [[b"a"]]}, "no binary type: cast column 'n'"),
         ({"format": kafka.json({"n": "int8"})}, {"n": [300]}, "300"),
+        ({"deleted": "gone"}, {"value": ["a"], "gone": [True]}, "requires a key"),
+        ({"deleted": "gone"}, {"value": ["a"], "gone": [1]}, "cast it to a boolean"),
     ],
 )
 def test_unsendable_rows_fail_before_the_checkpoint(tmp_path, options, columns, reason):
@@ -122,6 +128,9 @@ def test_unsendable_rows_fail_before_the_checkpoint(tmp_path, options, columns, 
         ({"format": kafka.json({"key": "int8"}), "metadata": ["key"]}, "both"),
         ({"dead_letters": flow.parquet("dead")}, "requires format"),
         ({"on_data_loss": "skip"}, "on_data_loss"),
+        ({"deleted": "gone", "skip_tombstones": True}, "either"),
+        ({"deleted": "gone", "format": kafka.json({"n": "int8"})}, "requires metadata"),
+        ({"deleted": "value"}, "a new column"),
     ],
 )
 def test_invalid_options_fail_when_the_job_is_built(options, reason):

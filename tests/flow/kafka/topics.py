@@ -26,6 +26,19 @@ def consume(servers, topic, count):
     return messages
 
 
+def murmur2(key):
+    """MurmurHash2 with Kafka's seed, as a positive integer."""
+    factor, mask, whole = 0x5BD1E995, 2**32 - 1, len(key) // 4 * 4
+    state = 0x9747B28C ^ len(key)
+    for start in range(0, whole, 4):
+        word = int.from_bytes(key[start : start + 4], "little") * factor & mask
+        state = (state * factor ^ (word ^ word >> 24) * factor) & mask
+    if key[whole:]:
+        state = (state ^ int.from_bytes(key[whole:], "little")) * factor & mask
+    state = (state ^ state >> 13) * factor & mask
+    return (state ^ state >> 15) & mask >> 1
+
+
 def pending_messages(folder, columns, limits=None, **options):
     """A table of the key, the value and the headers of each message."""
     sink = kafka.sink("127.0.0.1:1", "t", waiting=folder, **options)

@@ -2,20 +2,19 @@
 
 import os
 import shutil
-import time
 from pathlib import Path
 
 import pyarrow as pa
 import pytest
-from deltalake import write_deltalake
+from deltalake import DeltaTable, write_deltalake
 
 from laminar import flow
 from laminar.errors import InputError, OutputError
 from laminar.flow.connectors.watching import source as watching
-from tests.flow.scheduled.test_restores import Loader, in_folder
+from tests.flow.scheduled.test_restores import Loader, in_folder, servers
 from tests.iceberg_catalog import catalog
 
-__all__ = ["catalog", "in_folder"]
+__all__ = ["catalog", "in_folder", "servers"]
 
 pytestmark = pytest.mark.slow
 
@@ -72,54 +71,70 @@ def test_fixed_files_are_recognised_through_other_links(given, tmp_path):
         run()
 
 
-@pytest.mark.parametrize("kind", ["delta", "iceberg"])
-def test_a_named_job_without_its_store_is_refused_at_any_path(kind, request, tmp_path):
+@pytest.mark.sampled
+@pytest.mark.parametrize("name", ["job", "orders"])
+@pytest.mark.parametrize("kind", ["delta", "iceberg", "kafka"])
+def test_a_job_without_its_store_is_refused_at_any_path(kind, name, request, tmp_path):
     job = Loader(kind, request, out=str(tmp_path / "out"))
     deploy(tmp_path, "first", ["in"])
-    job.run("a", name="orders")
+    job.run("a", name=name)
     deploy(tmp_path, "second", ["in"])
     with pytest.raises(OutputError, match=r"has no record of.*give it another name"):
-        job.run("b", name="orders")
+        job.run("b", name=name)
     job.check("a")
-    job.run(name="orders", allow_duplicates=True)
-    job.run("c", name="orders")
+    job.run(name=name, allow_duplicates=True)
+    job.run("c", name=name)
     job.check("aabc")
     os.chdir(tmp_path / "first")
     with pytest.raises(OutputError, match="has no record of"):
-        job.run(name="orders")
-
-
-def test_the_default_name_with_another_store_only_warns(request):
-    job = Loader("delta", request)
-    job.run("a")
-    job.run(store="other")
-    job.check("aa")
-    assert "its rows now repeat" in "".join(job.notes)
+        job.run(name=name)
 
 
 @pytest.mark.parametrize(("name", "store"), [("job", "state"), ("orders", "other")])
-def test_a_job_without_its_store_runs_only_if_all_files_are_newer(name, store, request):
+def test_newer_files_do_not_replace_a_lost_store(name, store, request):
     job = Loader("delta", request)
     job.run("a", name=name)
     shutil.rmtree("state")
-    Path("in/b.csv").write_text("value\nb\n")
-    for modified_s in (os.stat("in/a.csv").st_mtime, time.time() + 3600):
-        for file in ["in/a.csv"] if modified_s < time.time() else ["in/a.csv", "in/b.csv"]:
-            os.utime(file, (modified_s, modified_s))
-        with pytest.raises(OutputError, match="has no record of"):
-            job.run(name=name, store=store)
+    with pytest.raises(OutputError, match="give it another name"):
+        job.run("a", name=name, store=store)  # copied again
     Path("in/a.csv").unlink()
-    job.run("b", name=name, store=store)
+    job.run("b", name="another", store=store)
     job.check("ab")
-    assert "All input is newer" in "".join(job.notes)
-    job.notes.clear()
-    job.run("c", name=name, store=store)
-    job.check("abc")
-    assert "warning" not in "".join(job.notes)
 
 
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_store_is_refused_after_another_one_has_taken_its_place(has_written, request):
+    job = Loader("delta", request)
+    job.run("a" * has_written)
+    if has_written:
+        DeltaTable("out").delete()
+    job.run("b", store="other")
+    job.refused("has no record of")
+    job.check("a" * has_written + "b")
+
+
+def test_unnamed_jobs_are_told_apart_by_the_names_of_their_functions(request):
+    def orders(start):
+        yield from [pa.record_batch({"value": ["a"]})][start:]
+
+    def refunds(start):
+        yield from [pa.record_batch({"value": ["b"]})][start:]
+
+    def run(function, store):
+        job = flow.read(flow.batches(function)).write(loader.sink)
+        flow.run(job, workers=1, store=store)
+
+    loader = Loader("delta", request)
+    run(orders, "first")
+    run(refunds, "second")
+    with pytest.raises(OutputError, match="has no record of"):
+        run(orders, "third")
+    loader.check("ab")
+
+
+@pytest.mark.parametrize("name", ["job", "orders"])
 @pytest.mark.parametrize("kind", ["files", "table"])
-def test_a_named_job_is_refused_although_its_input_has_grown(kind, request):
+def test_a_job_is_refused_although_its_input_has_grown(kind, name, request):
     def run(value):
         if kind == "files":
             Path(f"in/{value}.csv").write_text(f"value\n{value}\n")
@@ -127,7 +142,7 @@ def test_a_named_job_is_refused_although_its_input_has_grown(kind, request):
             write_deltalake("in", pa.table({"value": [value]}), mode="append")
         source = flow.files("in") if kind == "files" else flow.folder("in")
         job = flow.read(source).write(loader.sink)
-        flow.run(job, workers=1, name="orders", store=value, available_now=True)
+        flow.run(job, workers=1, name=name, store=value, available_now=True)
 
     loader = Loader("delta", request)
     run("a")
@@ -141,7 +156,7 @@ def test_an_empty_folder_does_not_replace_a_lost_store(request):
     job.run("a")
     shutil.rmtree("state")
     Path("in/a.csv").rename("unmounted.csv")
-    assert job.run() is None
+    job.refused()
     with pytest.raises(OutputError, match="has no record of"):
         flow.run(flow.read(flow.folder("in")).write(job.sink), workers=1)
     Path("unmounted.csv").rename("in/a.csv")

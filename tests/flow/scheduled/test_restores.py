@@ -124,6 +124,43 @@ def test_a_longer_log_of_another_copy_of_the_store_is_refused(kind, request):
     assert job.run().workers == 0
 
 
+def idle(job):
+    """Take checkpoints without output, until the log has lost its earlier records."""
+
+    def stop(progress):
+        if progress.checkpoint and min(Path("state/job/log").iterdir()) > newest:
+            checkpoints.add(progress.checkpoint)
+        if len(checkpoints) > 1:
+            raise Interrupted
+
+    newest, checkpoints = max(Path("state/job/log").iterdir()), set()
+    with pytest.raises(Interrupted):
+        job.run(available_now=False, checkpoint_every_s=0.01, on_progress=stop)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("first", ["", "a"])
+@pytest.mark.parametrize("kind", ["parquet", "delta", "kafka"])
+def test_a_copy_of_the_store_is_refused_however_long_it_was_idle(kind, first, request):
+    job = Loader(kind, request)
+    job.run(first)
+    shutil.copytree("state", "copy")
+    idle(job)
+    swap("state", "copy")
+    job.run("b")
+    swap("state", "copy")
+    job.refused()
+    job.check(first + "b")
+
+    Path("in/b.csv").unlink()
+    job.run(allow_duplicates=True)  # writes nothing, so no receipt shows the consent
+    idle(job)
+    job.run("c")
+    job.check(first + "bc")
+    swap("state", "copy")
+    job.refused()
+
+
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
 def test_one_missing_checkpoint_is_noticed_even_without_marks(kind, request):
     job = Loader(kind, request)
@@ -247,18 +284,18 @@ def test_a_backup_from_between_a_mark_and_its_renames_is_reported(request, caplo
     assert f"{file.stem} belongs to an earlier commit" in "".join([*job.notes, caplog.text])
 
 
-def test_a_topic_that_lacks_the_part_of_either_worker_is_reported(request, monkeypatch):
+def test_a_topic_that_lacks_the_part_of_either_worker_is_refused(request, monkeypatch):
     def restored_values(worker, *arguments):
         values = latest_values(*arguments)
         return {key: value for key, value in values.items() if not key.endswith(f"-{worker}")}
 
     job = Loader("kafka", request)
     job.run("abcdefgh", workers=2, checkpoint_every_s=3600)
-    for worker in (None, 0, 1):
+    for worker in (0, 1):
         monkeypatch.setattr(topic_check, "latest_values", partial(restored_values, worker))
-        job.notes.clear()
-        job.run()
-        assert ("it lacks rows" in "".join(job.notes)) == (worker is not None)
+        message = job.refused("lacks rows.*no record of its last commit")
+    Path(message.rpartition(" ")[2]).touch()
+    assert job.run().workers == 0
 
 
 @pytest.mark.parametrize("kind", ["parquet", "delta"])
@@ -269,7 +306,8 @@ def test_a_job_starts_over_with_an_emptied_output(kind, request):
     if kind == "delta":
         DeltaTable("out").delete()
     else:
-        next(Path("out").glob("*.parquet")).unlink()
+        next(Path("out").glob("*.parquet")).unlink()  # as a consumer would, too
+        shutil.rmtree(job.refused("allow_duplicates=True.*also delete").rpartition(" ")[2])
     job.run("b")
     job.check("ab")
     assert job.run().workers == 0
@@ -413,10 +451,23 @@ def test_input_in_the_folder_of_the_job_in_its_store_is_read(request, caplog):
     assert "skipped" not in "".join([*job.notes, caplog.text])
 
 
-def test_a_missing_store_is_reported_although_the_input_files_have_new_times():
-    job, notes = flow.read(flow.files("in")).write(flow.delta("out")), []
-    for is_repeated in (False, True):
-        Path("in/a.csv").write_text("value\na\n")
-        flow.run(job, workers=1, on_event=notes.append)
-        assert ("its rows now repeat" in "".join(notes)) == is_repeated
-        shutil.rmtree("state")
+def test_a_missing_store_is_refused_although_the_input_files_have_new_times():
+    job = flow.read(flow.files("in")).write(flow.delta("out"))
+    Path("in/a.csv").write_text("value\na\n")
+    flow.run(job, workers=1)
+    shutil.rmtree("state")
+    Path("in/a.csv").write_text("value\na\n")
+    with pytest.raises(OutputError, match="has no record of"):
+        flow.run(job, workers=1)
+    assert DeltaTable("out").count() == 1
+
+
+def test_a_table_that_was_recreated_in_place_is_refused_until_the_loss_is_accepted(request):
+    job = Loader("delta", request)
+    job.run("a")
+    job.run("a")  # only touches the file, so the last checkpoint has no transaction
+    shutil.rmtree("out/_delta_log")
+    write_deltalake("out", pa.table({"value": ["z"]}))
+    Path(job.refused("lacks rows").rpartition(" ")[2]).touch()
+    job.run("b")
+    job.check("bz")

@@ -3,11 +3,12 @@
 import json
 import shutil
 from functools import partial
+from pathlib import Path
 
 import pytest
 
 from laminar import flow
-from laminar.errors import JobError, OutputError
+from laminar.errors import InputError, JobError, OutputError
 from laminar.flow import kafka
 from tests.flow.interrupting import output
 from tests.flow.scheduled.divided_jobs import check_divided_jobs
@@ -64,19 +65,37 @@ def test_a_recreated_topic_of_the_same_length_is_not_taken_for_read(broker, tmp_
         run()
 
 
-def test_a_finished_job_warns_of_unread_messages(broker, tmp_path):
-    topic, events = TopicInput(broker, 2, endless=False), []
+def test_a_finished_job_with_unread_messages_is_refused(broker, tmp_path):
+    topic = TopicInput(broker, 2, endless=False)
     job = flow.read(topic.source).write(flow.parquet(tmp_path / "out"))
-    run = partial(flow.run, job, workers=1, store=tmp_path / "state", on_event=events.append)
+    run = partial(flow.run, job, workers=1, store=tmp_path / "state")
     topic.add(0, [1])
     run()
     assert run() is None
-    assert "unread" not in "".join(events)
     topic.add(1, [2])
-    assert run() is None
-    assert f"{topic.topic!r} has unread input" in events[-1]
-    assert "available_now=True" in events[-1]
+    with pytest.raises(InputError, match=f"{topic.topic!r} has unread input.*available_now=True"):
+        run()
     assert output(tmp_path / "out")["n"].to_pylist() == [1]
+
+
+@pytest.mark.parametrize("prefix", ["", "_laminar-commits-"])
+def test_a_deleted_topic_is_refused_until_the_loss_is_accepted(broker, tmp_path, prefix):
+    topic, target = TopicInput(broker, 1), broker.create()
+    sink = kafka.sink(broker.servers, target, format=kafka.json({"n": "int64"}))
+    job = flow.read(topic.source).write(sink)
+    run = partial(flow.run, job, workers=1, store=tmp_path, available_now=True)
+    topic.add(0, [1])
+    run()
+    run()
+    broker.delete(prefix + target)
+    broker.create(name=prefix + target, config={"cleanup.policy": "compact"} if prefix else {})
+    topic.add(0, [2])
+    with pytest.raises(OutputError, match="lacks rows") as raised:
+        run()
+    Path(str(raised.value).rpartition(" ")[2]).touch()
+    run()
+    numbers = [json.loads(sent.value())["n"] for sent in broker.messages(target)]
+    assert numbers == ([1, 2] if prefix else [2])
 
 
 def test_a_restored_or_missing_store_is_refused_until_duplicates_are_allowed(broker, tmp_path):

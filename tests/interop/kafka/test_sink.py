@@ -189,9 +189,12 @@ def test_lost_rows_and_newer_formats_are_refused(broker, worker, store):
         sink.abandon(2, [prepared | {"version": 3}])
     (name,) = store.names()
     store.delete(name)
-    with pytest.raises(OutputError, match=r"is missing.*create that file empty"):
+    with pytest.raises(OutputError, match=r"is missing.*create the empty file \S+\.accepted"):
         sink.commit([prepared])
-    store.create(name, b"")
+    store.create(name, b"")  # as an interrupted copy may leave it
+    with pytest.raises(OutputError, match=r"is corrupt.*create the empty file \S+\.accepted"):
+        sink.commit([prepared])
+    store.create(f"{name}.accepted", b"")
     sink.commit([prepared, prepare(sink, [2])])
     assert numbers(broker, topic) == [2]
 
@@ -235,11 +238,15 @@ def test_murmur2_agrees_with_the_java_client(broker, worker, tmp_path):
         } }""")
     expected = map(int, broker.java(tmp_path / "Partitions.java", *keys).split())
     topic = broker.create(7)
-    sink = worker(topic, partitioner="murmur2")
+    sink = worker(topic)
     sink.commit([prepare(sink, key=keys, value=keys)])
     found = {message.value().decode(): message.partition() for message in broker.messages(topic)}
     assert found == dict(zip(keys, expected, strict=True))
-    sink = worker(topic := broker.create(7), settings={"sticky.partitioning.linger.ms": 0})
+    sink = worker(
+        topic := broker.create(7),
+        settings={"sticky.partitioning.linger.ms": 0},
+        partitioner="crc32",
+    )
     sink.commit([prepare(sink, key=[""] * 20, value=[""] * 20)])
     assert {message.partition() for message in broker.messages(topic)} == {found[""]}
 
@@ -289,7 +296,12 @@ def test_each_job_adds_its_rows_once_though_a_worker_is_killed(broker, tmp_path)
     job = flow.read(flow.batches(values)).write(sink)
     for name in ("first", "second"):
         end = flow.run(
-            job, workers=1, store=tmp_path / name, checkpoint_every_s=0.1, on_progress=kill
+            job,
+            workers=1,
+            store=tmp_path / name,
+            name=name,
+            checkpoint_every_s=0.1,
+            on_progress=kill,
         )
         assert end.restarts == 1
         killed.unlink()
