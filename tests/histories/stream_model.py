@@ -2,7 +2,7 @@
 
 After a successful run, the output has each row that the input had at the run's start. A published
 row stays. A row repeats only if a warning has named its changed file, or if the store has forgotten
-the row and either the user has allowed duplicates, or a warning says that all input looks new.
+the row and the user has allowed duplicates.
 """
 
 from collections import Counter
@@ -74,9 +74,6 @@ class StreamModel:
 
     def _note_warnings(self):
         messages = "".join(run.messages for run in self._ids_at_start)
-        if "All input is newer" in messages and self._may_repeat_unrecorded:
-            self._may_repeat_unrecorded = False
-            self._repeats_max.update(self.ids - self.recorded)
         for name, ids in list(self._unannounced):
             if name in messages:
                 self._unannounced.remove((name, ids))

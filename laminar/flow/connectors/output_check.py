@@ -276,7 +276,7 @@ class OutputCheck:
 
     def check_shared(self, output: SharedOutput, *, is_remote: bool) -> str | None:
         """Check the commits of this job under any identity. Returns its own, if it has one."""
-        identity = self._context(self.sink).stored_identity()
+        identity = self.context(self.sink).stored_identity()
         if identity is not None:
             last = output.last_commit(identity)
             if self.requires_rows and last.id != NO_COMMIT and not output.has_rows():
@@ -327,19 +327,20 @@ class OutputCheck:
     def _register(
         self, output: SharedOutput, own: Iterable[Registration], removed: Sequence[Registration]
     ) -> None:
-        identity = self._context(self.sink).identity()
+        identity = self.context(self.sink).identity()
         for entry in sorted(own):
             output.register(entry._replace(identity=identity), removed)
             removed = ()
 
-    def _context(self, sink: str) -> SinkContext:
+    def context(self, sink: str) -> SinkContext:
+        """Where the job's sink of this name keeps its objects."""
         return SinkContext(self.run.store, sink_prefix(self.run.job, sink), 0, 1, 0)
 
     def _identities(self) -> set[str | None]:
         """The identities of all sinks that the job has had: several may write to one output."""
         names = self.run.store.names(sink_prefix(self.run.job, "").removesuffix("/"))
         sinks = (name.split("/")[-2] for name in names if name.endswith("/id"))
-        return {self._context(sink).stored_identity() for sink in sinks}
+        return {self.context(sink).stored_identity() for sink in sinks}
 
     def _is_logged(self, commit: CommitId) -> bool:
         run = self.run

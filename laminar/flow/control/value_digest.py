@@ -25,6 +25,7 @@ from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta, tzinfo
 from enum import Enum
 from functools import partial
+from itertools import chain, islice
 from numbers import Number
 from pathlib import PurePath
 from types import (
@@ -45,16 +46,19 @@ import pyarrow.compute as pc
 from laminar.flow.control.code_text import imported_sources, text_of
 from laminar.flow.control.traits import target_of
 from laminar.hosting.user_modules import is_users_file
+from laminar.io.conversion.exact import is_number
 from laminar.support.redaction import without_secrets
 
+ITEMS_MAX: Final = 10_000
+"""Of a collection that is not plain. A longer one is data, and is covered only in part."""
 LOOKUP_ITEMS_MIN: Final = 100
 """A plain collection of this size is digested whole, which spares a step for each item."""
 
 _PLAIN: Final = frozenset([str, bytes, int, float, bool, type(None)])
-_PRINTABLE: Final = (
+_PRINTABLE: Final[tuple[type, ...]] = (
     *(*_PLAIN, Number, Enum, date, time, timedelta, tzinfo, PurePath, UUID, range, slice),
     *(operator.itemgetter, operator.attrgetter, np.generic, np.dtype),
-    *(pa.DataType, pa.Field, pa.Schema, pa.Scalar),
+    *(pa.DataType, pa.Field, pa.Schema),
 )
 _CREDENTIAL: Final = re.compile(
     r"secret|passw|pwd|token$|credential|(api|access|private)_?key|dsn", re.IGNORECASE
@@ -83,7 +87,7 @@ def runtime() -> str:
 def digests_of(value: object, inputs: Iterable[Digests] = ()) -> Digests:
     """Of ``value`` and the digests of its ``inputs``. Comments and line numbers do not count."""
     exact, portable = hashlib.sha256(), hashlib.sha256()
-    for token in (*inputs, *_Walk().tokens(value)):
+    for token in chain(inputs, _Walk().tokens(value)):
         pair = token if isinstance(token, Digests) else (token, token)
         for digest, text in zip((exact, portable), pair, strict=True):
             digest.update(f"{len(text)}:{text}".encode(errors="backslashreplace"))
@@ -102,7 +106,7 @@ class _Walk:
         self._namespaces: list[tuple[dict[str, Any], set[str]]] = []
         """Each with its visited names. Only those that code mentions count."""
         self._step_modules: set[str] = set()
-        """The modules of a step's own functions are the user's, even if they are installed."""
+        """The modules of a step's functions and connectors are the user's, even if installed."""
 
     def tokens(self, root: object) -> Iterator[str | Digests]:
         self._queue.append(root)
@@ -177,7 +181,8 @@ class _Walk:
         elif isinstance(value, pc.Expression):
             yield Digests(_serialized(value), str(value))
         elif isinstance(value, np.ndarray) and not value.dtype.hasobject:
-            yield f"{value.dtype} {value.shape} {hashlib.sha256(value.tobytes()).hexdigest()}"
+            content = hashlib.sha256(np.ascontiguousarray(value).reshape(-1).view(np.uint8).data)
+            yield f"{value.dtype} {value.shape} {content.hexdigest()}"
         elif (data := _data_of(value)) is not None:
             yield self._add(data)
         else:
@@ -197,7 +202,7 @@ class _Walk:
             items = _sorted(items)
         if len(items) >= LOOKUP_ITEMS_MIN and _PLAIN.issuperset(map(type, items)):
             return ascii(list(items))
-        return self._add(items)
+        return f"{len(items)} " + self._add(islice(items, ITEMS_MAX))
 
     def _add_class(self, kind: type) -> str:
         members = {}
@@ -222,6 +227,8 @@ class _Walk:
                 options[field.name] = option
             if isinstance(option, FunctionType):
                 self._step_modules.add(option.__globals__.get("__name__", ""))
+            elif field.name in ("source", "sink"):
+                self._step_modules.add(type(option).__module__)
         return self._add_named(options)
 
     def _add_named(self, values: Mapping[str, object]) -> str:
@@ -280,16 +287,26 @@ def _serialized(expression: pc.Expression) -> str:
         return str(expression)
 
 
+def _values_of(array: Any) -> object:
+    kind = array.type
+    if pa.types.is_temporal(kind) and not pa.types.is_interval(kind):
+        array = array.cast(f"int{kind.bit_width}")  # Python's times are coarser
+    if is_number(array.type) and not (array.null_count or pa.types.is_decimal(kind)):
+        return np.asarray(array)
+    try:
+        return array.to_pylist()
+    except (ValueError, OverflowError):  # nested times that Python cannot represent
+        return str(array)
+
+
 def _data_of(value: Any) -> list[object] | None:
     """The content of an array, a table or a data frame; None for other values."""
     if isinstance(value, pa.Table | pa.RecordBatch):
         return [value.schema.names, *value.columns]
+    if isinstance(value, pa.Scalar):
+        return [pa.repeat(value, 1)]
     if isinstance(value, pa.Array | pa.ChunkedArray):
-        if pa.types.is_temporal(value.type) and not pa.types.is_interval(value.type):
-            # Python's types have a smaller range and precision.
-            return [value.type, value.cast(f"int{value.type.bit_width}")]
-        is_flat = pa.types.is_primitive(value.type) and not value.null_count
-        return [value.type, np.asarray(value) if is_flat else value.to_pylist()]
+        return [value.type, _values_of(value)]
     if isinstance(value, np.ndarray):
         return [value.tolist()]
     library, kind = type(value).__module__.partition(".")[0], type(value).__name__

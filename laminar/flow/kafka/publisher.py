@@ -35,7 +35,8 @@ ATTEMPTS_MAX: Final = 8
 _FENCED: Final = (KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH)
 _UNASSIGNED: Final = -1
 """In place of a partition: the partitioner chooses."""
-_ACCEPTED: Final = ".accepted"
+ACCEPTED: Final = ".accepted"
+"""After the name of a part, this names the file that allows a job to continue without it."""
 _SCATTERING: Final = "consistent_random"
 _MURMUR2_OF_EMPTY_KEY: Final = 275_646_681
 
@@ -133,11 +134,11 @@ class Publisher:
     def _accept_loss(self, store: Store, stored: str, *, is_missing: bool) -> None:
         """Requires a file of its own: a crash or an interrupted copy can leave a part empty."""
         problem = f"{store}/{stored} is {'missing' if is_missing else 'corrupt'}"
-        if not store.names(stored + _ACCEPTED):
+        if not store.names(stored + ACCEPTED):
             raise OutputError(
                 f"{problem}, and topic {self._commit_topic!r} has no record of its commit. Restore "
                 "whichever was damaged; or, to continue without its rows, create the empty file "
-                f"{store}/{stored}{_ACCEPTED}"
+                f"{store}/{stored}{ACCEPTED}"
             ) from None
         _log.warning("%s: continuing without its rows", problem)
 

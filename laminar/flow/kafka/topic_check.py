@@ -34,20 +34,24 @@ class TopicCheck:
     def __str__(self) -> str:
         return f"the topic {self._topic!r}"
 
-    def run(self, check: OutputCheck, expected: Receipt | None) -> None:
-        """Raises :class:`~laminar.errors.OutputError` if the topic is ahead or behind."""
+    def run(self, check: OutputCheck, expected: Receipt | None) -> bool:
+        """Raises :class:`~laminar.errors.OutputError` if the topic is ahead or behind.
+
+        Returns whether the user has accepted that it is behind.
+        """
         identity = check.check_shared(self, is_remote=True)
         if not (identity and expected):
-            return
+            return False
         if not self._has_commit(identity, expected):
             cause = f"the topic {self._commit_topic!r} has no record of its last commit"
         elif not self.has_rows():
             cause = "the topic was deleted or recreated"
         else:
-            return
+            return False
         marker = check.marker("accepted", expected.commit)
         if not check.has_marker(marker):
             raise check.lacks_rows(self, f"{str(check.run.store).rstrip('/')}/{marker}", cause)
+        return True
 
     def _has_commit(self, identity: str, expected: Receipt) -> bool:
         """Each worker publishes its part of a commit in a transaction of its own."""

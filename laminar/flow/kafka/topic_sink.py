@@ -9,16 +9,23 @@ import os
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, fields, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, Literal, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
 
 from laminar.config.arguments import checks_arguments
-from laminar.errors import ConfigError, OutputError
-from laminar.flow.connectors.output_check import NO_COMMIT, OUTPUT_CHECK, CommitId, Receipt
+from laminar.errors import AlreadyExistsError, ConfigError, OutputError
+from laminar.flow.connectors.output_check import (
+    NO_COMMIT,
+    OUTPUT_CHECK,
+    CommitId,
+    OutputCheck,
+    Receipt,
+)
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.kafka.clients import (
@@ -35,7 +42,7 @@ from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimi
 from laminar.flow.kafka.formats.interface import Format
 from laminar.flow.kafka.partitioner import PARTITIONERS, partitioner_of
 from laminar.flow.kafka.pending import PendingMessages, Prepared
-from laminar.flow.kafka.publisher import Publisher
+from laminar.flow.kafka.publisher import ACCEPTED, Publisher
 from laminar.flow.kafka.sink_migration import MigrationPublisher
 from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
@@ -81,7 +88,8 @@ class TopicSink:
             except OSError as error:
                 raise OutputError(f"cannot write to {self.waiting}: {error.strerror}") from error
         check, given = OUTPUT_CHECK.get(), self.settings.get("partitioner")
-        partitioner = partitioner_of(self.topic, given, check and check.run, resuming=resuming)
+        run = None if check is None else check.run
+        partitioner = partitioner_of(self.topic, given, run, resuming=resuming)
         with self._cluster.failing_as(OutputError):
             admin = replace(self._cluster, verbose=True).admin(auto_create=True)
             replicas = self._replicas(admin)
@@ -93,8 +101,17 @@ class TopicSink:
                 limits = self._limits(admin)
             if check is not None:
                 topic = TopicCheck(self._cluster, self.topic, self._commit_topic)
-                topic.run(check, check.expected(self))
+                if topic.run(check, check.expected(self)):
+                    check.run.writes.append(partial(self._accept_missing_parts, check))
         return replace(self, limits=limits, settings={**self.settings, "partitioner": partitioner})
+
+    def _accept_missing_parts(self, check: OutputCheck) -> None:
+        """A recovery repeats the last commit, of which a new commit topic has no record."""
+        store, prefix = replace(self, context=check.context(check.sink))._place
+        for saved in check.transactions:
+            for name in () if isinstance(saved, str) else Prepared.of(saved).object_names():
+                with suppress(AlreadyExistsError):
+                    store.create(prefix + name + ACCEPTED, b"")
 
     def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
         """See :class:`.CheckedSink`."""

@@ -137,6 +137,32 @@ def test_each_edit_is_noticed_and_nothing_else(runtime, monkeypatch):
     assert is_edit("", "")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "value",
+    [
+        "pa.scalar(N, pa.timestamp('ns'))",
+        "pa.array([[N]], pa.list_(pa.timestamp('ns')))",
+        "pa.chunked_array([['a'], ['N']]).dictionary_encode()",
+        "np.array([[N, 0], [0, 0]], 'datetime64[s]').T",
+        "np.array([{'a': N}])",
+        "__import__('pandas').DataFrame({'a': ['x']}, index=[N])",
+        "__import__('polars').DataFrame({'a': ['N'], 'b': [[1]]})",
+        "__import__('polars').col('a') > N",
+        "{(n, 'a'): [n * N] for n in range(20_000)}",
+        "{'a': N}.get",
+        "functools.partial(max, N)",
+        "(cycle := [N], cycle.append(cycle))",
+    ],
+)
+def test_the_data_of_a_function_counts(value):
+    script = SCRIPT.replace('re.compile("x+")', value)
+    first, same, other = (
+        definition_of(load(script.replace(value, value.replace("N", n)))) for n in "112"
+    )
+    assert first == same != other
+
+
 def test_a_module_that_a_function_imports_counts(monkeypatch):
     monkeypatch.syspath_prepend(Path.cwd())
     job, definitions = load(SCRIPT.replace('"Adds."', "import rates")), []
@@ -153,7 +179,7 @@ def test_the_stored_digest_of_a_function_does_not_change():
         "def job(batch, *, scale=2):\n"
         "    return [f'{n:>{scale}}' for n in batch[1:] if n in LIMITS and n not in {1, 2}]\n"
     )
-    assert job_definition.digests_of(load(text)).portable == "f713f4c91d39a7a2"
+    assert job_definition.digests_of(load(text)).portable == "8e152315a4fa293e"
 
 
 @pytest.mark.slow
