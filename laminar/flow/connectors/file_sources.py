@@ -9,7 +9,6 @@ The readers are imported at their first use, so that ``flow.run`` can start the 
 
 from __future__ import annotations
 
-import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -48,14 +47,6 @@ class Files(FixedSource):
 
         planned, facts = plan_files(self.inputs, self.columns, self.options)
         return replace(self, **planned), facts
-
-    def oldest_ns(self) -> float:
-        """The modification time of the oldest file that was planned."""
-        from laminar.io.read.access.input_file import modified_ns
-        from laminar.storage.cloud.request_threads import all_results
-
-        names = {split.source for piece in self.pieces for split in piece}
-        return min((time_ns or 0 for time_ns in all_results(modified_ns, names)), default=math.inf)
 
     def splits(self) -> Sequence[str]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import logging
-import math
 import os
 import time
 import zlib
@@ -178,12 +177,6 @@ class Folder(WatchedSource):
             if lane.begun or lane.review_files(watcher, now_s) or lane.has_unreported_changes:
                 return True
         return False
-
-    def oldest_ns(self) -> float:
-        """The modification time of the oldest file. A table's files do not date its rows."""
-        watcher = replace(self, wanted=replace(self.wanted, min_age_s=0.0)).watcher()
-        times = [watcher.stamp(name)[1] for name in watcher.poll()]
-        return -math.inf if watcher.tables else min(times, default=math.inf)
 
     def watcher(self) -> Watcher:
         """A watcher that has seen no file yet."""
