@@ -3,6 +3,8 @@
 The oracle is DuckDB for rows in any order, and a row-at-a-time model for rows in event-time order.
 """
 
+from itertools import count
+
 import pytest
 
 from laminar import flow
@@ -59,6 +61,9 @@ def test_rows_in_order_give_the_output_of_the_row_model(seed):
 @pytest.mark.slow
 def test_random_jobs_match_their_oracles_after_rescaling_real_workers(seed, tmp_path):
     def build(**options):
+        # Wrapping the sources edits them, and only their order tells some of them apart.
+        names = map(str, count())
+        options["read"] = lambda source: flow.read(source, name=next(names))
         # The order of a running top's updates is not kept across files.
         ordered = [n for n, it in enumerate(model_jobs.SHAPES) if it != "top"]
         ordered = [(200 + seed) * len(model_jobs.SHAPES) + n for n in ordered[seed % 2 :: 2]]
