@@ -67,7 +67,7 @@ class MessageDecoder:
         errors: dict[int, str] = {}
         values = list(map(Message.value, messages))
         has_value = np.ones(len(values), np.bool_)
-        if None in values:
+        if not all(values):  # faster than comparing each with None
             has_value = np.array([value is not None for value in values])
         if self._decode is not None:
             columns = self._decoded_columns(self._decode, messages, values, has_value, errors)

@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 import sqlite3
 from contextlib import closing
 from datetime import UTC, date, datetime, time
@@ -41,9 +42,10 @@ class Connector:
         wrapped = {"schema": {"type": "struct"}, "payload": value}
         return json.dumps(wrapped if self._has_envelope else value)
 
-    def copy(self):
+    def copy(self, start="earliest"):
         assert self._producer.flush(30) == 0
         (code,) = (code for _, code, _ in examples(PAGE) if "shop.public.customers" in code)
+        code = code.replace("metadata=", f"start={start!r}, metadata=")
         exec(code.replace("localhost:9092", self._servers), script := {"__name__": "__main__"})
         run(script["job"], self._folder, workers=2, available_now=True)
         with closing(sqlite3.connect("copy.db")) as database:
@@ -91,6 +93,22 @@ def test_a_change_that_cannot_be_applied_fails_the_job(servers, tmp_path, event,
     connector.send(*event)
     with pytest.raises(JobError, match=reason):
         connector.copy()
+
+
+@pytest.mark.slow
+def test_an_emptied_copy_continues_with_a_new_store_after_a_truncation(servers, tmp_path):
+    connector = Connector(servers, tmp_path)
+    connector.send("c", 1, "ada@a")
+    connector.copy()
+    connector.send("t")
+    with pytest.raises(JobError, match="truncated"):
+        connector.copy()
+    with closing(sqlite3.connect("copy.db")) as database, database:
+        database.execute("DELETE FROM customers")
+    shutil.rmtree(tmp_path / "state")
+    connector.copy(start="latest")  # the mock cluster cannot look up a time
+    connector.send("c", 2, "bo@a")
+    assert connector.copy(start="latest") == {2: "bo@a"}
 
 
 def test_the_values_of_the_recommended_settings_are_read():
