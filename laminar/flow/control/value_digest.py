@@ -54,7 +54,7 @@ ITEMS_MAX: Final = 10_000
 LOOKUP_ITEMS_MIN: Final = 100
 """A plain collection of this size is digested whole, which spares a step for each item."""
 
-_PLAIN: Final = frozenset([str, bytes, int, float, bool, type(None)])
+_PLAIN: Final[frozenset[type]] = frozenset([str, bytes, int, float, bool, type(None)])
 _PRINTABLE: Final[tuple[type, ...]] = (
     *(*_PLAIN, Number, Enum, date, time, timedelta, tzinfo, PurePath, UUID, range, slice),
     *(operator.itemgetter, operator.attrgetter, np.generic, np.dtype),
@@ -304,7 +304,7 @@ def _data_of(value: Any) -> list[object] | None:
     if isinstance(value, pa.Table | pa.RecordBatch):
         return [value.schema.names, *value.columns]
     if isinstance(value, pa.Scalar):
-        return [pa.repeat(value, 1)]
+        return [pa.array([value], value.type)]
     if isinstance(value, pa.Array | pa.ChunkedArray):
         return [value.type, _values_of(value)]
     if isinstance(value, np.ndarray):

@@ -48,7 +48,7 @@ class JsonDecoder:
         if all(column.null_count for column in batch.columns):
             # Only a second pass tells a field that is null from one that is missing.
             is_null = reduce(pc.and_, (column.is_null() for column in batch.columns))
-            suspects = [values[index] for index in np.flatnonzero(np.asarray(is_null))]
+            suspects = [values[index] for index in np.flatnonzero(np.asarray(is_null)).tolist()]
             if self._no_field in _parse(self._presence, suspects):
                 raise no_field_error(self._schema.names)
         return batch
