@@ -257,8 +257,8 @@ def appended(folder):
     return laminar.run_shuffle(folder / "in", by="n", partitions=2, workers=1, table=table)
 
 
-def scheduled_run(folder):
-    job = flow.read(flow.folder(folder / "in")).write(flow.parquet(folder / "out"))
+def scheduled_run(folder, **options):
+    job = flow.read(flow.folder(folder / "in", **options)).write(flow.parquet(folder / "out"))
     return flow.run(job, workers=1, store=folder / "state", available_now=True)
 
 

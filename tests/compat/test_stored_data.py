@@ -3,7 +3,6 @@
 import json
 import os
 import pickle
-import re
 import shutil
 import sys
 from base64 import b64decode
@@ -21,7 +20,7 @@ from laminar import LaminarError, Node, NodeConfig, flow, read_shuffle, write_sh
 from laminar.batch.output import resume_checks
 from laminar.cluster.etcd.layout import Layout
 from laminar.compute.resume import identity
-from laminar.errors import ConfigError, OutputError
+from laminar.errors import ConfigError, InputError, OutputError
 from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
@@ -179,7 +178,9 @@ def test_delta_cursors_and_missing_files_are_remembered(tmp_path, commit):
     (tmp_path / "in/redelivered.parquet").touch()  # only a file that was missing is then new
     programs.append_to_table(tmp_path / "in/hidden", 5)
     programs.append_to_table(tmp_path / "in/followed", 6)
-    assert programs.scheduled_run(tmp_path).rows_read == 3
+    with pytest.raises(InputError, match=r"redelivered\.parquet is back"):
+        programs.scheduled_run(tmp_path)
+    programs.scheduled_run(tmp_path, on_repeat="read")
     assert output(tmp_path) == [(n,) for n in (0, 1, 1, 2, 3, 4, 5, 6)]
 
 
@@ -195,16 +196,14 @@ def test_a_stored_receipt_reveals_an_older_copy_of_the_output(tmp_path, commit):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commit", STAGING_RELEASES)
-def test_earlier_versions_of_a_watched_file_are_recognised(tmp_path, commit, capfd):
-    """An archive changes the inodes, so the files count as copies, which are read again."""
+def test_earlier_versions_of_a_watched_file_are_recognised(tmp_path, commit):
+    """An archive changes the inodes, so only their times show that the files are those read."""
     archives.unpack(commit, "rotated", tmp_path)
     for path in list(tmp_path.glob("rotated/*")):
         path.rename(tmp_path / "in" / path.name)
     (tmp_path / "in/3.csv").write_text('"n"\n3\n')
     programs.scheduled_run(tmp_path)
-    copies = re.findall(r"(\d)\.csv is read as a new file.* from log\.csv", capfd.readouterr().err)
-    assert sorted(copies) == ["0", "1", "2"]
-    assert output(tmp_path) == [(n,) for n in (0, 0, 1, 1, 2, 2, 3)]
+    assert output(tmp_path) == [(n,) for n in range(4)]
 
 
 @pytest.mark.slow

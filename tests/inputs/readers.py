@@ -41,8 +41,9 @@ def read(tmp_path_factory):
 
 def poll_at_once(monkeypatch):
     """Let a stream see the changes in a catalog or a bucket without its usual pause."""
-    for name in ("REMOTE_POLL_INTERVAL_S", "PAUSE_S_MAX"):
+    for name in ("REMOTE_POLL_INTERVAL_S", "PAUSE_S_MAX", "RETRY_INTERVAL_S"):
         monkeypatch.setattr(f"laminar.flow.connectors.watching.source.{name}", 0)
+    monkeypatch.setattr("laminar.flow.connectors.watching.ledger.REFRESH_INTERVAL_S", 0)
 
 
 class Stream:
@@ -53,9 +54,14 @@ class Stream:
         self.store, self.positions = open_store(str(folder)), {}
         self.restart(workers)
 
-    def restart(self, workers=1, source=None):
+    @property
+    def checkpointed(self):
+        return self.positions
+
+    def restart(self, workers=1, source=None, *, available_now=False):
         self._given = source or self._given
-        with as_first_run(self._facts, legacy=False, outputs=self._outputs):
+        run = {"legacy": False, "outputs": self._outputs, "available_now": available_now}
+        with as_first_run(self._facts, **run):
             planned, facts = self._given.planned()
         self._facts = self._facts or facts
         saved, splits = json.loads(json.dumps(self.positions)), planned.splits()
@@ -65,17 +71,20 @@ class Stream:
         self._workers = [planned.read({it: saved.get(it) for it in share}) for share in shares]
 
     def poll(self, items_max=None, workers=None):
-        """The rows until all workers are idle, or each has had so many items.
+        """The rows until all workers are idle, or each has had so many items with rows.
 
-        With ``workers``, only the first so many run.
+        With ``workers``, only the first so many run, or those of a slice.
         """
         batches, token = [], READING.set(self._context)
+        running = self._workers[workers if isinstance(workers, slice) else slice(workers)]
+        rounds = 2 if items_max is None and len(running) > 1 else 1  # one may wait for another
         try:
-            for worker in self._workers[:workers]:
-                for count, (split, at, batch) in enumerate(takewhile(bool, worker), 1):
+            for worker in running * rounds:
+                before = len(batches)
+                for split, at, batch in takewhile(bool, worker):
                     self.positions[split] = at
                     batches += [batch] * bool(len(batch))
-                    if count == items_max:
+                    if len(batches) - before == items_max:
                         break
         finally:
             READING.reset(token)
@@ -87,4 +96,4 @@ class Stream:
 
 class _Context(SourceContext):
     def retained_positions(self):
-        return [json.dumps(self.stream.positions)]
+        return [json.dumps(list(self.stream.checkpointed.values()))]

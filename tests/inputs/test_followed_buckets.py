@@ -90,7 +90,7 @@ def test_an_object_with_an_earlier_time_and_name_is_read_once(bucket, tmp_path):
 
 def test_only_new_content_under_a_known_name_is_read_again(bucket, tmp_path):
     stream = Stream(flow.folder(bucket.uri), tmp_path / "state")
-    for text, expected in (("1", [1]), ("1", []), ("22", [22])):
+    for text, expected in (("1", [1]), ("1", []), ("22", [22]), ("22\n3", [3])):
         bucket.put("a.csv", f"id\n{text}\n")
         assert stream.ids() == expected
 
@@ -252,7 +252,7 @@ def test_an_object_that_a_pattern_hides_is_not_forgotten(bucket, tmp_path, monke
     bucket.put("b.csv", "id\n2\n")
     stream = Stream(flow.folder(bucket.uri), tmp_path / "state")
     assert stream.ids() == [1, 2]
-    clock = SimpleNamespace(monotonic=time.monotonic, time_ns=time.time_ns)
+    clock = SimpleNamespace(**vars(time))
     clock.time = count(0, lanes.REMEMBERED_S + 1).__next__
     monkeypatch.setattr(watching, "time", clock)
     for pattern in ("a*", "a*", None):
@@ -295,19 +295,23 @@ def test_a_former_output_below_the_prefix_is_skipped(bucket, tmp_path, caplog):
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_a_running_job_names_a_rotated_object(workers, bucket, tmp_path, caplog):
+def test_a_running_job_names_a_rotated_object(workers, bucket, tmp_path):
     current, rotated = name_for(0, "current"), name_for(1, "day")
     bucket.put(f"in/{current}", "id\n1\n")
     stream = Stream(flow.folder(f"{bucket.uri}/in"), tmp_path / "state", workers)
     assert stream.ids() == [1]
+    checkpointed = dict(stream.positions)
     bucket.put(f"in/{rotated}", "id\n1\n")
     bucket.put(f"in/{current}", "id\n22\n")
-    assert stream.ids() == [1, 22]
-    assert f"{rotated} is read as a new file. If it was moved from {current}" in caplog.text
+    with pytest.raises(InputError, match=f"{rotated} has the content of {current}"):
+        stream.poll()
+    stream.positions = checkpointed
+    stream.restart(workers, flow.folder(f"{bucket.uri}/in", on_repeat="skip"))
+    assert stream.ids() == [22]
 
 
-def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog, monkeypatch):
-    source = flow.folder(f"{bucket.uri}/in", pattern="a*", min_age_s=600)
+def test_objects_are_filtered_and_a_moved_one_is_skipped(bucket, tmp_path, monkeypatch):
+    source = flow.folder(f"{bucket.uri}/in", pattern="a*", min_age_s=600, on_repeat="read")
     outputs = Outputs(places=(f"{bucket.uri}/in/out",))
     for number, key in enumerate(["a.csv", "b.csv", "out/a.csv"]):
         bucket.put(f"in/{key}", f"id\n{number}\n")
@@ -317,13 +321,11 @@ def test_objects_are_filtered_and_a_moved_one_is_named(bucket, tmp_path, caplog,
     assert stream.ids() == [0]
     bucket.put("in/done/a.csv", "id\n0\n")
     bucket.s3.delete_object(Bucket=bucket.name, Key="in/a.csv")
-    assert stream.ids() == [0]
-    assert "done/a.csv is read as a new file. If it was moved from a.csv" in caplog.text
+    assert stream.ids() == []
     stream.restart()
     assert stream.ids() == []
     bucket.put("in/a.csv", "id\n0\n")
     assert stream.ids() == [0]
-    assert "in/a.csv is back with the content that was read before" in caplog.text
     with patch.object(remote_watcher, "objects_below", return_value={}):
         stream.restart()
         assert stream.ids() == []

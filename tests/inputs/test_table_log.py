@@ -179,7 +179,22 @@ def test_the_rows_that_a_delta_restore_brings_back_are_emitted_once(
     DeltaTable(table.name).restore(1)
     table.append(rows(2))
     assert emitted + stream.ids() == [0, 1, 2]
-    assert "version 3 (RESTORE), which brings back deleted rows" in caplog.text
+    assert ("skipped version 3 (RESTORE)" in caplog.text) == skips
+
+
+def test_a_restore_of_rows_whose_deletion_was_skipped_is_refused(request, tmp_path):
+    (table := tables.create("delta", request, SCHEMA, by=["p"])).append(rows(0, 1))
+    stream = Stream(flow.folder(table.name, skip_changes=True), tmp_path / "state")
+    assert stream.ids() == [0, 1]
+    table.delete("p = 1")
+    assert stream.ids() == []
+    DeltaTable(table.name).restore(1)
+    table.append(rows(2))
+    stream.restart(source=flow.folder(table.name))
+    with pytest.raises(InputError, match=r"version 3 \(RESTORE\) brings back rows"):
+        stream.poll()
+    stream.restart(source=flow.folder(table.name, on_repeat="skip"))
+    assert stream.ids() == [2]
 
 
 def test_a_new_field_in_a_watched_folder_is_reported(tmp_path, caplog):
@@ -293,7 +308,7 @@ def test_a_transaction_that_changes_rows_is_skipped_whole(request, tmp_path, see
     assert "are gone" not in caplog.text
 
 
-def test_a_transaction_whose_end_is_unknown_is_reported(request, tmp_path, caplog):
+def test_a_transaction_whose_end_is_unknown_is_refused(request, tmp_path):
     table = tables.create("iceberg", request, SCHEMA)
     table.append(rows(0))
     stream = Stream(flow.folder(table.name, skip_changes=True), tmp_path / "state")
@@ -302,8 +317,10 @@ def test_a_transaction_whose_end_is_unknown_is_reported(request, tmp_path, caplo
     for entry in table.table.metadata.metadata_log:
         table.table.io.delete(entry.metadata_file)
     stream.restart()
+    with pytest.raises(InputError, match="may have been committed together with snapshot"):
+        stream.poll()
+    stream.restart(source=flow.folder(table.name, skip_changes=True, on_repeat="read"))
     assert stream.ids() == [1]
-    assert "repeat earlier rows if it was committed together with snapshot" in caplog.text
 
 
 def test_the_files_of_a_table_are_forgotten_once_its_cursor_has_passed(

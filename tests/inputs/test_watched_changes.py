@@ -1,9 +1,8 @@
-"""Invariant: a watched folder repeats no row without naming its file, whatever happens to files."""
+"""Invariant: whatever happens to files, a watched folder gives each row once, or fails."""
 
 import gzip
 import json
 import os
-import re
 import shutil
 import time
 from itertools import count
@@ -34,18 +33,26 @@ def clock(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("in").mkdir()
     poll_at_once(monkeypatch)
-    clock = SimpleNamespace(monotonic=time.monotonic, time_ns=time.time_ns, ahead_s=0)
+    clock = SimpleNamespace(**vars(time), ahead_s=0)
     clock.time = lambda: time.time() + clock.ahead_s
     for module in (watching, file_filter):
         monkeypatch.setattr(module, "time", clock)
     return clock
 
 
+def refused(stream, match, remedy, **options):
+    """The rows after the error ``match``, once ``on_repeat`` is set to ``remedy``."""
+    with pytest.raises(InputError, match=f'{match}.* may repeat: .*on_repeat="{remedy}"'):
+        stream.poll()
+    stream.restart(2, flow.folder("in", on_repeat=remedy, **options))
+    return stream.ids()
+
+
 @pytest.mark.slow
 @seeds(4, 200)
-def test_rows_repeat_only_for_a_file_that_a_warning_names(seed, caplog, monkeypatch):
+def test_no_change_to_a_file_repeats_its_rows(seed, caplog, monkeypatch):
     monkeypatch.setattr(watching, "LISTED_WHEN_IDLE_MAX", seed % 2)
-    random, numbers, files = Random(seed), count(), {}
+    random, numbers, files = Random(seed), count(), []
     stream = Stream(flow.folder("in"), "state", workers=2)
 
     def read():
@@ -53,37 +60,37 @@ def test_rows_repeat_only_for_a_file_that_a_warning_names(seed, caplog, monkeypa
             stream.restart(random.randint(1, 3))
         return stream.ids()
 
-    for step in ["add", *random.choices(["add", "grow", "rename", "copy", "hide"], k=12)]:
-        number, old = next(numbers), random.choice(list(files) or [None])
+    steps = ["add", "grow", "rename", "archive", "replace", "touch", "hide"]
+    for step in ["add", *random.choices(steps, k=12)]:
+        number, old = next(numbers), random.choice(files or [None])
         new, expected = Path(f"in/{number}/{number}.csv"), []
-        if step == "copy" and random.random() < 0.5:
-            new = new.with_name(old.name)
         new.parent.mkdir()
-        caplog.clear()
-        if step == "add":
-            new.write_text(f"id\n{number}\n")
-            files[new] = expected = [number]
+        if step in ("add", "replace"):
+            (new := new if step == "add" else old).write_text(f"id\n{number}\n")
+            os.utime(new, (1, 1 + number))
+            files, expected = [*{*files, new}], [number]
         elif step == "grow":
-            (new := old).write_text(f"{old.read_text()}{number}\n")
-            files[new] = expected = [*files[old], number]
+            old.write_text(f"{old.read_text()}{number}\n")
+            expected = [number]
         elif step == "rename":
-            files[old.rename(new)] = files.pop(old)
-        elif step == "copy":  # as a move in a bucket does
-            shutil.copy(old, new)
+            files[files.index(old)] = old.rename(new)
+        elif step == "archive":  # as a move in a bucket does
+            (new := new.parent / old.relative_to("in")).parent.mkdir(parents=True)
+            files[files.index(old)] = shutil.copy(old, new)
             old.unlink()
-            files[new] = expected = files.pop(old)
+        elif step == "touch":
+            old.touch()
         else:
             Path("in").rename("hidden")
             Path("in").mkdir()
             assert read() == []
             Path("hidden").replace("in")
-        assert read() == expected, step
-        assert (str(new) in caplog.text) == (step not in ("add", "hide")), step
+        files.sort()
+        assert (read(), caplog.text) == (expected, ""), step
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["file", "table"])
-def test_what_vanishes_is_remembered_for_seven_days(kind, clock):
+def test_what_returns_after_seven_days_is_not_read_again(kind, clock):
     if kind == "table":
         tables.Delta("in/part", IDS, ()).append([{"id": 1}])
     else:
@@ -91,37 +98,133 @@ def test_what_vanishes_is_remembered_for_seven_days(kind, clock):
         Path("in/part/a.csv").write_text("id\n1\n")
     stream = Stream(flow.folder("in"), "state")
     assert stream.ids() == [1]
-    for margin_s, expected in ((-60, []), (-60, []), (60, [1])):
-        Path("in/part").rename("hidden")
-        for away_s in (0, lanes.REMEMBERED_S + margin_s):
-            clock.ahead_s += away_s
-            stream.restart()
-            assert stream.ids() == []
-        Path("hidden").rename("in/part")
-        stream.restart(2)
-        assert stream.ids() == expected
+    Path("in/part").rename("hidden")
+    for clock.ahead_s in (0, 9 * lanes.REMEMBERED_S):
+        stream.restart()
+        assert stream.ids() == []
+    Path("hidden").rename("in/part")
+    stream.restart(2)
+    assert stream.ids() == []
 
 
-def test_a_file_that_is_delivered_again_is_read_and_named(caplog):
-    stream, file = Stream(flow.folder("in"), "state"), Path("in/a.csv")
-    file.write_text("id\n1\n")
-    os.utime(file, (1, 1))
+def test_a_file_that_is_as_old_as_forgotten_ones_is_refused(clock, monkeypatch):
+    monkeypatch.setattr(lanes, "MISSING_FILES_KEPT", 1)
+    names = [name for n in range(300) if lanes.lane_of(name := f"{n}.csv") == "0"][:2]
+    for number, name in enumerate(names):
+        put(name, {"id": number})
+        os.utime(f"in/{name}", (1, 1 + number))
+    stream = Stream(flow.folder("in"), "state")
+    assert stream.ids() == [0, 1]
+    Path("in").rename("hidden")
+    Path("in").mkdir()
+    for clock.ahead_s in (0, lanes.REMEMBERED_S + 60):
+        stream.restart()
+        assert stream.ids() == []
+    assert list(stream.positions["0"]["done"]) == names[1:]
+    Path("hidden").replace("in")
+    put("new.csv", {"id": 2})
+    stream.restart()
+    assert refused(stream, f"{names[0]} is as old as files that were read", "skip") == [2]
+
+
+@pytest.mark.parametrize("remedy", ["read", "skip"])
+@pytest.mark.parametrize(
+    ("name", "doubt"),
+    [("a.csv", "is back with content that was read"), ("b.csv", "has the content of a.csv")],
+)
+def test_a_file_that_may_be_a_new_delivery_is_left_to_the_user(name, doubt, remedy):
+    stream = Stream(flow.folder("in"), "state")
+    put("a.csv", {"id": 1})
+    os.utime("in/a.csv", (1, 1))
     assert stream.ids() == [1]
-    file.unlink()
+    Path("in/a.csv").unlink()
     stream.restart()
     assert stream.ids() == []
-    file.write_text("id\n1\n")
-    assert stream.ids() == [1]
-    assert "a.csv is back with the content that was read before" in caplog.text
-    file.write_text("id\n1\n2\n")
-    file.rename("in/grown.csv")
-    stream.restart(2)
+    put(name, {"id": 1})
+    assert refused(stream, f"{name} {doubt}", remedy) == ([1] if remedy == "read" else [])
+    stream.restart(source=flow.folder("in"))
+    assert stream.ids() == []
+
+
+def write_ids(name, ids):
+    """Replaces a file atomically."""
+    if name.endswith(".parquet"):
+        pq.write_table(pa.table({"id": ids}), "in/.next")
+    else:
+        Path("in/.next").write_text("\n".join(map(str, ["id", *ids, ""])))
+    Path("in/.next").replace(f"in/{name}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["orders.csv", "orders.parquet"])
+@seeds(6, 100)
+def test_a_replaced_file_is_read_if_its_rows_are_new_and_refused_if_it_was_edited(name, seed):
+    random, stream = Random(seed), Stream(flow.folder("in"), "state", workers=2)
+    for day in range(2):
+        write_ids(name, ids := [*range(day * 1000, day * 1000 + random.randint(2, 999))])
+        assert stream.ids() == ids
+    row = random.randrange(len(ids))
+    edits = [
+        [*ids[:row], -1, *ids[row + 1 :]],
+        [*ids[:row], -1, *ids[row:]],
+        [*ids[:row], *ids[row + 1 :]],
+        ids[::-1],
+        [ids[-1], -1],
+        ids[:1],
+    ]
+    write_ids(name, edited := edits[seed % len(edits)])
+    remedy = random.choice(["read", "skip", "move"])
+    if remedy == "move":
+        with pytest.raises(InputError, match="move it out of the folder"):
+            stream.poll()
+        Path("in", name).unlink()
+    else:
+        found = refused(stream, f"{name} has rows that were read", remedy)
+        assert found == (sorted(edited) if remedy == "read" else [])
+    write_ids(name, [5000])
+    stream.restart(source=flow.folder("in"))
+    assert stream.ids() == [5000]
+
+
+def test_an_edit_is_noticed_although_other_files_have_added_a_column():
+    stream = Stream(flow.folder("in"), "state")
+    write_ids("a.csv", [1, 2])
     assert stream.ids() == [1, 2]
-    assert "grown.csv is read as a new file. If it was moved from a.csv" in caplog.text
+    put("b.csv", {"id": 3, "note": "x"})
+    assert stream.ids() == [3]
+    write_ids("a.csv", [2, 4])
+    assert refused(stream, "a.csv has rows that were read", "skip") == []
+
+
+def test_any_change_to_a_file_of_an_earlier_release_is_refused():
+    stream = Stream(flow.folder("in"), "state")
+    write_ids("a.csv", [1])
+    assert stream.ids() == [1]
+    del stream.positions[lanes.lane_of("a.csv")]["done"]["a.csv"][3:6]
+    write_ids("a.csv", [22])
+    stream.restart()
+    assert refused(stream, "a.csv has changed since an earlier release", "read") == [22]
+
+
+def test_a_decompressed_copy_is_refused():
+    stream = Stream(flow.folder("in"), "state")
+    Path("in/a.csv.gz").write_bytes(gzip.compress(b"id\n1\n"))
+    assert stream.ids() == [1]
+    put("a.csv", {"id": 1})
+    assert refused(stream, "a.csv has rows that were read from a.csv.gz", "skip") == []
+
+
+@pytest.mark.parametrize("other", ["b.csv", "day=2/a.csv"])
+def test_equal_content_beside_its_original_or_in_another_partition_is_new(other):
+    stream = Stream(flow.folder("in"), "state")
+    Path("in/day=2").mkdir()
+    for name in ("a.csv", other):
+        put(name, {"id": 1})
+        assert stream.ids() == [1]
 
 
 def test_a_new_delivery_is_read_although_a_run_has_found_it_too_young(clock):
-    stream = Stream(flow.folder("in", min_age_s=600), "state")
+    stream = Stream(flow.folder("in", min_age_s=600, on_repeat="read"), "state")
     put("a.csv", {"id": 1})
     os.utime("in/a.csv", (1, 1))
     assert stream.ids() == [1]
@@ -135,7 +238,7 @@ def test_a_new_delivery_is_read_although_a_run_has_found_it_too_young(clock):
 
 
 def tag_as_in_a_bucket(monkeypatch):
-    def identified(watcher, name):
+    def identified(watcher, name, size_bytes=None):
         return watcher.file(name), [*watcher.stamp(name), Path("in", name).read_text()]
 
     monkeypatch.setattr(watching.FolderWatcher, "identified", identified)
@@ -148,7 +251,7 @@ def name_for(worker, stem, suffix=".csv"):
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_rotated_file_is_skipped_although_another_worker_has_read_its_successor(crashes, caplog):
+def test_a_rotated_file_is_skipped_although_another_worker_has_read_its_successor(crashes):
     current, rotated = name_for(0, "current"), name_for(1, "day")
     stream = Stream(flow.folder("in"), "state", workers=2)
     put(current, {"id": 1})
@@ -160,27 +263,10 @@ def test_a_rotated_file_is_skipped_although_another_worker_has_read_its_successo
         del stream.positions[lanes.lane_of(rotated)]
         stream.restart(2)
         assert stream.ids() == []
-    assert (
-        f"{rotated} is skipped, because it was read under its earlier name {current}\n"
-        in caplog.text
-    )
-
-
-@pytest.mark.parametrize("suffix", ["", "2\n"])
-def test_a_move_is_named_although_the_new_worker_never_listed_the_earlier_name(suffix, caplog):
-    current, rotated = name_for(0, "current"), name_for(1, "day")
-    stream = Stream(flow.folder("in"), "state", workers=2)
-    assert stream.ids() == []
-    put(current, {"id": 1})
-    assert len(stream.poll(workers=1)) == 1
-    with Path("in", current).rename(f"in/{rotated}").open("a") as file:
-        file.write(suffix)
-    assert stream.ids() == ([1, 2] if suffix else [1])
-    assert f"{rotated} seems to have the rows of {current}, which was read" in caplog.text
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
+def test_an_identical_delivery_under_the_same_name_is_skipped(restarts):
     stream = Stream(flow.folder("in"), "state")
     put("a.csv", {"id": 1})
     os.utime("in/a.csv", (1, 1))
@@ -190,7 +276,6 @@ def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
     if restarts:
         stream.restart()
     assert stream.ids() == []
-    assert "a.csv has a new modification time but the same content" in caplog.text
 
 
 @pytest.mark.slow
@@ -201,14 +286,14 @@ def test_an_identical_delivery_that_is_skipped_is_named(restarts, caplog):
         ("done/a.csv", False, True),
         ("done/a.csv", True, True),
         ("done/a.csv", True, False),
-        ("b.csv", True, False),
+        ("a (1).csv", True, False),
+        ("a.csv.gz", False, True),
+        ("b.csv.gz", False, False),
         ("done/a.csv.gz", False, False),
         ("a.1.csv.gz", False, False),
     ],
 )
-def test_a_copy_is_named_once_its_original_is_gone(
-    copy, is_bucket, is_deleted_later, restarts, caplog, monkeypatch
-):
+def test_a_copy_is_skipped(copy, is_bucket, is_deleted_later, restarts, monkeypatch):
     def read():
         if restarts:
             stream.restart(2)
@@ -225,14 +310,12 @@ def test_a_copy_is_named_once_its_original_is_gone(
     if copy == "a.1.csv.gz":  # gzip keeps the time
         os.utime(f"in/{copy}", (1, 1))
     early = read() if is_deleted_later else []
-    assert not caplog.text
     Path("in/a.csv").unlink()
-    assert early + read() == [1]
-    assert re.search(rf"in/{copy} .* (from|of) a.csv,", caplog.text)
+    assert early + read() == []
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_replaced_and_linked_files_are_named_after_a_move(restarts, caplog):
+def test_replaced_and_linked_files_continue_after_a_move(restarts):
     Path("in/done").mkdir()
     put("a.csv", {"id": 1})
     put("c.csv", {"id": 4})
@@ -245,12 +328,11 @@ def test_replaced_and_linked_files_are_named_after_a_move(restarts, caplog):
     Path("in/a.csv").unlink()
     if restarts:
         stream.restart(2)
-    assert stream.ids() == [1, 2]
-    assert "done/a.csv is read as a new file. If it was moved from a.csv," in caplog.text
+    assert stream.ids() == [2]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_copy_is_named_after_waiting_for_its_age(restarts, clock, caplog, monkeypatch):
+def test_a_copy_is_named_after_waiting_for_its_age(restarts, clock, monkeypatch):
     tag_as_in_a_bucket(monkeypatch)
     put("a.csv", {"id": 1, "note": "x" * 1024})
     os.utime("in/a.csv", (1, 1))
@@ -258,11 +340,11 @@ def test_a_copy_is_named_after_waiting_for_its_age(restarts, clock, caplog, monk
     assert stream.ids() == [1]
     shutil.move("in/a.csv", "in/b.csv")
     os.utime("in/b.csv")
-    for clock.ahead_s, expected in ((0, []), (601, [1])):
-        if restarts:
-            stream.restart()
-        assert stream.ids() == expected
-    assert "b.csv is read as a new file. If it was moved from a.csv," in caplog.text
+    assert stream.ids() == []
+    clock.ahead_s = 601
+    if restarts:
+        stream.restart()
+    assert refused(stream, "b.csv has the content of a.csv", "skip") == []
 
 
 @pytest.mark.slow
@@ -306,7 +388,7 @@ def test_new_content_gets_no_warning_whatever_it_shares_with_departed_files(
 
 @pytest.mark.parametrize("ids", [[2], [2, 3], [1, 2]])
 @pytest.mark.parametrize("is_rotated", [False, True])
-def test_the_successor_of_a_departed_file_is_named_only_if_it_has_its_rows(ids, is_rotated, caplog):
+def test_the_successor_of_a_departed_file_gives_its_own_rows(ids, is_rotated):
     stream = Stream(flow.folder("in"), "state")
     put("a.csv", {"id": 1})
     os.utime("in/a.csv", (1, 1))
@@ -316,8 +398,7 @@ def test_the_successor_of_a_departed_file_is_named_only_if_it_has_its_rows(ids, 
         stream.restart()
         assert stream.ids() == []
     Path("in/a.csv").write_text("\n".join(map(str, ["id", *ids, ""])))
-    assert stream.ids() == ids
-    assert ("repeat" in caplog.text) == (1 in ids)
+    assert stream.ids() == (ids if is_rotated else [number for number in ids if number != 1])
 
 
 def put_log(name, first):
@@ -390,15 +471,14 @@ def test_the_remedy_for_a_partly_read_file_that_has_left_works(place, has_succes
 
 
 @pytest.mark.slow
-def test_many_touched_files_are_counted(caplog):
+def test_touched_files_are_skipped(caplog):
     stream = Stream(flow.folder("in"), "state")
     for modified_s, expected in ((1, 30), (2, 0)):
         for number in range(30):
             put(f"{number}.csv", {"id": number})
             os.utime(f"in/{number}.csv", (1, modified_s))
         assert len(stream.ids()) == expected
-    assert len(caplog.messages) == 11
-    assert "30 files with the same content" in caplog.messages[-1]
+    assert not caplog.text
 
 
 def test_a_chain_of_rotations_repeats_no_equal_delivery():
@@ -412,14 +492,35 @@ def test_a_chain_of_rotations_repeats_no_equal_delivery():
         assert stream.ids() == [value]
 
 
-def test_a_table_that_was_dropped_and_rebuilt_is_named(caplog):
-    stream = Stream(flow.folder("in"), "state")
-    for is_rebuilt in (False, True):
-        tables.Delta("in/t", IDS, ()).append([{"id": 1}])
-        assert stream.ids() == [1]
-        assert ("in/t has replaced a table" in caplog.text) == is_rebuilt
+@pytest.mark.parametrize("remedy", ["read", "skip"])
+@pytest.mark.parametrize("change", ["rebuilt", "moved", "copied"])
+def test_a_table_that_would_be_read_again_is_refused(change, remedy):
+    tables.Delta("in/t", IDS, ()).append([{"id": 1}])
+    stream = Stream(flow.folder("in"), "state", workers=2)
+    assert stream.ids() == [1]
+    if change != "rebuilt":
+        shutil.copytree("in/t", "in/u")
+    if change != "copied":
         shutil.rmtree("in/t")
+    doubt = "in/u is the table that was read at t"
+    if change == "rebuilt":
         assert stream.ids() == []
+        tables.Delta("in/t", IDS, ()).append([{"id": 1}])
+        doubt = "in/t has replaced a table"
+    assert refused(stream, doubt, remedy) == ([1] if remedy == "read" else [])
+
+
+def test_a_moved_table_continues_when_it_is_moved_back():
+    (table := tables.Delta("in/t", IDS, ())).append([{"id": 1}])
+    stream = Stream(flow.folder("in"), "state")
+    assert stream.ids() == [1]
+    Path("in/t").rename("in/u")
+    with pytest.raises(InputError, match="move it out of the folder"):
+        stream.poll()
+    Path("in/u").rename("in/t")
+    table.append([{"id": 2}])
+    stream.restart()
+    assert stream.ids() == [2]
 
 
 @pytest.mark.slow
@@ -427,7 +528,7 @@ def test_a_table_that_was_dropped_and_rebuilt_is_named(caplog):
 def test_each_delivery_under_one_name_is_read_once(seed):
     """Deliveries have few different contents, all of one size, and may have a fixed time."""
     random, file = Random(seed), Path("in/current.csv")
-    stream, previous = Stream(flow.folder("in"), "state", workers=2), None
+    stream, previous = Stream(flow.folder("in", on_repeat="read"), "state", workers=2), None
     for number in range(1, 12):
         value, modified_s = random.randrange(2), number
         if previous is not None and random.random() < 0.5:
@@ -447,26 +548,21 @@ def test_each_delivery_under_one_name_is_read_once(seed):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_compressed_emptied_and_moved_inputs_are_named(restarts, caplog):
+def test_compressed_and_emptied_files_repeat_no_rows(restarts):
     put("a.csv", {"id": 1})
     put("b.csv", {"id": 2})
-    tables.Delta("in/t", IDS, ()).append([{"id": 4}])
     stream = Stream(flow.folder("in"), "state", workers=2)
-    assert stream.ids() == [1, 2, 4]
+    assert stream.ids() == [1, 2]
     Path("in/a.csv.gz").write_bytes(gzip.compress(Path("in/a.csv").read_bytes()))
     Path("in/b.1.csv").write_text("id\n2\n3\n")
     Path("in/a.csv").unlink()
     Path("in/b.csv").write_text("")
-    Path("in/t").rename("in/u")
     if restarts:
         stream.restart(2)
-    assert stream.ids() == [1, 2, 3, 4]
-    assert "a.csv.gz is read as a new file. If it was moved from a.csv," in caplog.text
-    assert "b.csv was emptied" in caplog.text
-    assert "in/u is the table that was read at t," in caplog.text
+    assert stream.ids() == [3]
 
 
-def test_a_missing_file_does_not_hide_the_file_of_a_table(caplog):
+def test_a_missing_file_does_not_hide_the_file_of_a_table():
     stream = Stream(flow.folder("in"), "state")
     put("part.parquet", {"id": 1})
     assert stream.ids() == [1]
@@ -475,10 +571,10 @@ def test_a_missing_file_does_not_hide_the_file_of_a_table(caplog):
     assert stream.ids() == []
     put("part.parquet", {"id": 2})
     deltalake.convert_to_deltalake("in")
-    for expected in ([2], []):
-        stream.restart()
-        assert stream.ids() == expected
-    assert "an earlier part.parquet was read" in caplog.text
+    stream.restart()
+    assert refused(stream, "part.parquet has the name of a file that was read", "read") == [2]
+    stream.restart(source=flow.folder("in"))
+    assert stream.ids() == []
 
 
 def test_each_file_without_any_selected_column_is_named(caplog):
@@ -495,7 +591,7 @@ def test_each_file_without_any_selected_column_is_named(caplog):
         stream.poll()
 
 
-def test_the_previous_version_of_a_file_is_read_when_it_is_put_back():
+def test_the_previous_version_of_a_file_is_refused_when_it_is_put_back():
     stream = Stream(flow.folder("in"), "state")
     put("a.csv", {"id": 1})
     assert stream.ids() == [1]
@@ -504,27 +600,21 @@ def test_the_previous_version_of_a_file_is_read_when_it_is_put_back():
     assert stream.ids() == [22]
     Path("previous").replace("in/a.csv")
     stream.restart()
-    assert stream.ids() == [1]
+    assert refused(stream, "a.csv is back with content", "read") == [1]
 
 
-@pytest.mark.parametrize("is_checkpointed", [False, True])
 @pytest.mark.parametrize("min_age_s", [0, 600])
-def test_a_running_job_names_a_file_that_grew_and_moved_to_another_worker(
-    is_checkpointed, min_age_s, clock, caplog
-):
+def test_a_running_job_continues_a_file_that_grew_and_moved_to_another_worker(min_age_s, clock):
     current, rotated = name_for(0, "current"), name_for(1, "day")
     stream = Stream(flow.folder("in", min_age_s=min_age_s), "state", workers=2)
     put(current, {"id": 1})
     os.utime(f"in/{current}", (1, 1))
     assert stream.ids() == [1]
-    if not is_checkpointed:
-        stream.positions.clear()
     Path("in", current).write_text("id\n1\n2\n")
     Path("in", current).rename(f"in/{rotated}")
     early = [number for _ in range(3) for number in stream.ids()]
     clock.ahead_s = 601
-    assert early + stream.ids() == [1, 2]
-    assert re.search(rf"{rotated} .* (from|of) {current},", caplog.text)
+    assert early + stream.ids() == [2]
 
 
 def test_a_delta_table_that_was_restored_from_a_backup_stops_a_stream():
@@ -555,6 +645,7 @@ def test_the_files_of_a_table_whose_log_is_missing_are_not_new():
     Path("in").mkdir()
     assert stream.ids() == []
     put("plain.parquet", {"id": 2})
+    os.utime("in/plain.parquet", (1, time.time() + 2))
     assert stream.ids() == [2]
 
 
@@ -578,6 +669,7 @@ def test_a_file_is_read_once_it_matches_and_is_old_enough(clock):
         {"pattern": "a/*"},
         {"min_age_s": -1},
         {"min_age_s": "1"},
+        {"on_repeat": "ignore"},
     ],
 )
 def test_invalid_filters_are_refused(option):
@@ -665,7 +757,7 @@ def test_unread_iceberg_rows_have_the_latest_columns(request):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", tables.KINDS)
-def test_first_and_last_follow_the_commits_of_a_table_or_warn(kind, request, caplog):
+def test_first_and_last_follow_the_commits_of_a_table_or_fail(kind, request):
     table = tables.create(kind, request, pa.schema({"key": pa.int64(), "id": pa.int64()}))
     for number in range(9):
         table.append([{"key": key, "id": number} for key in (number, number + 1)])
@@ -676,6 +768,24 @@ def test_first_and_last_follow_the_commits_of_a_table_or_warn(kind, request, cap
     assert [(row["first"], row["last"]) for row in rows] == [(n, n + 1) for n in range(8)]
     assert "first and last" not in "".join(notes)
     table.compact()
-    for order, why in (("direct", "rows were rewritten"), ("indirect", "another stateful step")):
-        Stream(flow.folder(table.name), order, outputs=Outputs(order=order)).poll()
-        assert f"the order of the table's commits, because {why}" in caplog.text
+    stream = Stream(flow.folder(table.name), "compacted", outputs=Outputs(order="direct"))
+    with pytest.raises(InputError, match=r"because rows were rewritten.*arrival_order\(\)"):
+        stream.poll()
+
+
+def test_a_table_that_several_workers_would_read_in_any_order_is_refused():
+    stream = Stream(flow.folder("in"), "state", workers=2, outputs=Outputs(order="direct"))
+    tables.Delta("in/t", IDS, ()).append([{"id": 1}])
+    with pytest.raises(InputError, match="because several workers read the table"):
+        stream.poll()
+    stream.restart(1)
+    assert stream.ids() == [1]
+
+
+def test_a_job_that_may_read_its_own_rows_needs_an_option():
+    outputs = Outputs(places=(os.path.abspath("in"),), is_filtered=True)
+    with pytest.raises(ConfigError, match="may read the rows that it writes"):
+        Stream(flow.folder("in"), "state", outputs=outputs)
+    put("a.csv", {"id": 1})
+    for option in ({"on_repeat": "read"}, {"pattern": "*.csv"}):
+        assert Stream(flow.folder("in", **option), "state", outputs=outputs).ids() == [1]

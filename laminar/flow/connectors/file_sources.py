@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Literal
 
 import pyarrow as pa
 
@@ -98,13 +99,18 @@ def folder(
     skip_changes: bool = False,
     pattern: str | None = None,
     min_age_s: float = 0.0,
+    on_repeat: Literal["fail", "read", "skip"] = "fail",
 ) -> Source:
     """Read the files in a folder or below a URI, and keep watching for new ones.
 
-    A local file must appear atomically: write it under a hidden name, and rename it. If its writer
-    does not, ``min_age_s`` waits until a file has been unmodified for so many seconds. ``pattern``,
-    such as ``"orders-*.csv"``, selects files by the last part of their names. Neither applies to
-    the files of a table.
+    A text file that grows continues at its next row. Any other local file must appear atomically:
+    write it under a hidden name, and rename it. If its writer does not, ``min_age_s`` waits until a
+    file has been unmodified for so many seconds. ``pattern``, such as ``"orders-*.csv"``, selects
+    files by the last part of their names. Neither applies to the files of a table.
+
+    Rows that are known to have been read, as in a renamed or compressed file, are skipped. A file,
+    table or commit that may repeat rows, such as an edited file, stops the job; ``on_repeat`` lets
+    the job ``"read"`` or ``"skip"`` it instead.
 
     The options are those of :func:`files`, but ``bad_rows`` is a folder, which gets one report for
     each file that has bad rows.
@@ -121,8 +127,17 @@ def folder(
     place = _absolute(path)
     if place.lower().startswith("file://") or os.path.isdir(place):
         place = absolute_path(local_path(place) or place)
+    if on_repeat not in ("fail", "read", "skip"):
+        raise ConfigError(f'on_repeat must be "fail", "read" or "skip", got {on_repeat!r}')
     wanted = FileFilter(pattern, min_age_s)
-    return Folder(place, _names(columns), options=options, skip_changes=skip_changes, wanted=wanted)
+    return Folder(
+        place,
+        _names(columns),
+        options=options,
+        skip_changes=skip_changes,
+        on_repeat=on_repeat,
+        wanted=wanted,
+    )
 
 
 def _options(

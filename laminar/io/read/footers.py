@@ -75,7 +75,9 @@ def inspect(
         schema = _table_columns(source.schema, source)
         return FileFacts(source, schema, (), row_bytes_of(schema))
     try:
-        opened = InputFile(source.name, needs_tail=source.format == "parquet")
+        prefix_bytes = source.size_bytes if source.may_grow else None
+        needs_tail = source.format == "parquet"
+        opened = InputFile(source.name, needs_tail=needs_tail, prefix_bytes=prefix_bytes)
         seen = opened.fingerprint(source.rules)  # first, so that changes while reading are detected
         if source.deletes is not None:
             source = replace(source, deleted=source.deletes.load(source))

@@ -121,6 +121,8 @@ class SourceFile:
     """The entity tag of an object, if the listing has given one."""
     group: FileGroup | None = None
     """Set if this stands for several files, to all of which ``statistics`` apply."""
+    may_grow: bool = False
+    """Set for a local text file of which only the first ``size_bytes`` are read."""
 
     @property
     def partition_values(self) -> Keys:

@@ -157,7 +157,7 @@ def test_a_file_may_be_moved_away_while_the_folder_is_listed(folder, monkeypatch
 
 
 def test_a_change_in_only_the_first_row_of_a_file_is_detected(tmp_path):
-    source, _ = flow.folder(tmp_path).planned()
+    source, _ = flow.folder(tmp_path, on_repeat="read").planned()
     reading = source.read(initial_positions(source))
     for first in (1, 2):
         (tmp_path / "a.csv").write_text(f"n\n{first}\n" + "0\n" * 50_000)

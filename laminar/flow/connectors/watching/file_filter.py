@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
@@ -14,8 +13,6 @@ from laminar.flow.connectors.source_context import Outputs
 from laminar.io.location import display_name, location
 from laminar.io.read.sources import canonical_name, local_path
 from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
-
-_log = logging.getLogger(__name__)
 
 _STORE_ENTRIES: Final = (
     *("committed", "failures", "log", "plan", "plan.next"),
@@ -55,11 +52,12 @@ class FileFilter:
         """Whether a file may still be growing."""
         return bool(self.min_age_s) and time.time() - modified_ns / 1e9 < self.min_age_s
 
-    def excluding(self, root: str, outputs: Outputs) -> FileFilter:
+    def excluding(self, root: str, outputs: Outputs, *, may_cycle: bool) -> FileFilter:
         """Without the outputs that the rows of the folder ``root`` reach, and the job's store.
 
         Records them in ``outputs.excluded``, so that they stay excluded when a sink is removed.
-        Raises :class:`~laminar.errors.ConfigError` if the job would read its rows forever.
+        Raises :class:`~laminar.errors.ConfigError` if the job could read its own rows, unless it
+        ``may_cycle`` and something can end the cycle.
         """
         watched = _as_prefix(root)
         places = [_as_prefix(place) for place in outputs.places if _server(place) == _server(root)]
@@ -72,7 +70,11 @@ class FileFilter:
                 continue
             if not (is_partition or (watched == place and outputs.is_filtered)):
                 raise ConfigError(f"{problem}, or inside it: write to another folder or table")
-            _log.warning("%s: the job reads the rows that it writes there", problem)
+            if not may_cycle and self.matches("000000-0-000000.parquet"):
+                raise ConfigError(
+                    f"{problem}, so the job may read the rows that it writes: write to another "
+                    'folder or table, or pass on_repeat="read" to flow.folder to read them'
+                )
         if outputs.store:
             places += [f"{_as_prefix(outputs.store)}{entry}/" for entry in _STORE_ENTRIES]
         inside = (place for place in places if place.startswith(watched) and place != watched)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -12,45 +13,33 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.connectors.piece_reader import PieceReader
 from laminar.flow.connectors.sources import START_OVER
-from laminar.flow.connectors.watching.departures import Departures
-from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping, Typed
-from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, inode_of, missing_since
+from laminar.flow.connectors.watching.file_rows import FileRows
+from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping
+from laminar.flow.connectors.watching.handover import Handover
+from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, rows_of, sample_of, with_rows
+from laminar.flow.connectors.watching.last_line import complete_bytes
+from laminar.flow.connectors.watching.ledger import Ledger
+from laminar.flow.connectors.watching.names import is_compressed
 from laminar.flow.connectors.watching.partly_read import PartlyRead, interrupted
+from laminar.flow.connectors.watching.repeats import OnRepeat, Repeats, Verdict, may_repeat
+from laminar.flow.connectors.watching.row_samples import has_sampled_row
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import outer_keys
 from laminar.io.location import below
-from laminar.io.read.access.input_file import tagged_fingerprint
+from laminar.io.read.access.input_file import is_of_prefix, tagged_fingerprint
 from laminar.io.read.access.remote_file import changed
-from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import SMALL_BYTES, Rules
-from laminar.io.read.sources import SourceFile, local_path
+from laminar.io.read.sources import SourceFile, local_path, reason
 from laminar.io.read.text.records import EmptyFileError
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import side_by_side
+from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 
 PREFETCHED_BYTES_MAX: Final = 8 << 20
 """The estimated size in memory of a small remote file whose rows are read ahead."""
-TOUCHED_NAMED_MAX: Final = 10
-"""Copying a folder can give all its files a new time."""
-
-_DELIVERED_AGAIN: Final = (
-    "is back with the content that was read before, but with a new modification time: it is read "
-    "as a new delivery, so its rows repeat"
-)
-_SAME_CONTENT: Final = (
-    "has a new modification time but the same content, and is skipped: if it is a new delivery, "
-    "give each delivery a name of its own"
-)
-_RENAMED: Final = "is skipped, because it was read under its earlier name"
-_EMPTIED: Final = "was emptied after it was read: if the folder has a copy of it, its rows repeat"
-_CHANGED: Final = (
-    "has changed since it was read, and is read again from its first row, so rows may repeat. To "
-    "wait for files that are still being written, pass min_age_s or pattern to flow.folder"
-)
 
 _log = logging.getLogger(__name__)
 
@@ -60,33 +49,42 @@ class OpenFile(NamedTuple):
 
     file: UnreadFile
     version: Json
-    """What ``Lane.done`` records once the file is read."""
+    """What ``Lane.done`` records once the file is read. The end of ``batches`` completes it."""
     facts: FileFacts | None = None
     batches: Iterable[tuple[Json, pa.RecordBatch]] = ()
     """The unread rows, with the position after each batch; a list if they are in memory."""
     notes: tuple[str, ...] = ()
-    warning: str = ""
-    """Follows the name of a file that is, or may be, one that was read before."""
-
-    @property
-    def is_renamed(self) -> bool:
-        """Whether the file is skipped, because it was read under another name."""
-        return self.warning.startswith(_RENAMED)
+    is_renamed: bool = False
+    """Whether the file is skipped, because it was read under another name."""
+    waits: bool = False
+    """Whether nothing can be read or recorded for now."""
 
 
 class FileOpener:
     """Opens the files of the folder ``root``, for one worker."""
 
     def __init__(
-        self, root: str, rules: Rules, watcher: Watcher, typing: FileTyping, departures: Departures
+        self,
+        root: str,
+        rules: Rules,
+        watcher: Watcher,
+        typing: FileTyping,
+        ledger: Ledger,
+        on_repeat: OnRepeat,
     ) -> None:
-        self._departures = departures
         self._partly_read = PartlyRead(root, rules, watcher)
+        self._begun_by_earlier_release = ledger.begun_without_version()
+        self._repeats, self._on_repeat = Repeats(root, watcher, ledger), on_repeat
+        self.handover = Handover(root, watcher, ledger, self._repeats)
         self._root, self._rules, self._watcher, self._typing = root, rules, watcher, typing
+        self._ledger = ledger
         self._outer_keys = () if rules.legacy else outer_keys(root, is_file=False)
         self._noted: set[str] = set()
+        self._latest: UnreadFile | None = None
         self.waiting: Sequence[str] = ()
         """The files, of any worker, from which the type of a new column is inferred."""
+        self.unfinished: set[str] = set()
+        """The files to open again later, even if they do not change."""
 
     def continued(self, lane: Lane, name: str) -> UnreadFile:
         """A partly read file, wherever it is now. Raises :class:`~laminar.errors.InputError`."""
@@ -107,22 +105,30 @@ class FileOpener:
         prepared: Iterable[tuple[pa.Schema, OpenFile | None] | None] = [None] * len(files)
         if len(files) > 1 and local_path(self._location(files[0])) is None:
             prepared = side_by_side(partial(self._opened_ahead, open_file), files)
-        touched = 0
         for file, ahead in zip(files, prepared, strict=True):
+            self._latest = file
             # An earlier file may have added a column since this one was opened.
             is_current = ahead is not None and ahead[0] is self._typing.kept.schema
             opened = ahead[1] if ahead and is_current else None
             opened = opened or open_file(file, may_add_columns=True)
             self._report(file, opened)
-            if with_versions and opened and opened.warning:
-                is_touched = opened.warning == _SAME_CONTENT
-                touched += is_touched
-                if not is_touched or touched <= TOUCHED_NAMED_MAX:
-                    _log.warning("%s %s", without_secrets(self._location(file)), opened.warning)
-            yield opened
-        if touched > TOUCHED_NAMED_MAX:
-            root = without_secrets(self._root)
-            _log.warning("%s: %d files with the same content as before are skipped", root, touched)
+            if with_versions and opened and not file.in_table:
+                self._track(opened)
+            yield None if opened and opened.waits else opened
+        self._latest = None
+
+    def abandon_if_rotated(self) -> bool:
+        """After an error: whether the file was renamed or emptied, which the next listing shows."""
+        file = self._latest
+        if file is None or file.in_table or is_uri(self._root):
+            return False
+        name = file.renamed_to or file.name
+        with suppress(FileNotFoundError):
+            status = os.stat(below(self._root, name))
+            if status.st_ino == self._watcher.trace(name) and status.st_size >= file.size_bytes:
+                return False
+        file.lane.rewind(file.name)
+        return True
 
     def _opened_ahead(
         self, open_file: Callable[..., OpenFile | None], file: UnreadFile
@@ -136,9 +142,10 @@ class FileOpener:
         return kept, opened
 
     def _opened_as_listed(self, file: UnreadFile, *, may_add_columns: bool) -> OpenFile | None:
-        if file.in_table is None and file.content is None:
-            with suppress(InputError):  # the full attempt tells whether it is gone or faulty
-                return self._typed(file, self._watcher.file(file.name), None, may_add_columns)
+        if file.in_table is None and file.content is None and file.name not in file.lane.begun:
+            with suppress(InputError, OSError):  # the full attempt tells if it is gone or faulty
+                source = self._whole_rows(self._watcher.file(file.name), file.name)
+                return self._typed(file, source, None, may_add_columns)
         return self._opened(file, may_add_columns=may_add_columns)
 
     def _opened(self, file: UnreadFile, *, may_add_columns: bool) -> OpenFile | None:
@@ -152,88 +159,143 @@ class FileOpener:
                     f"{file.in_table.name} has unread rows of its table, but was deleted, as by "
                     f"VACUUM or an expiry of snapshots: restore it, or {START_OVER}"
                 ) from error
-        if (identified := self._watcher.identified(file.renamed_to or file.name)) is None:
+        try:
+            identified = self._identified(file)
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            raise InputError(f"{self._location(file)}: {reason(error)}") from error
+        if identified is None:
             return None
         source, version = identified
-        is_read, warning = self._compared(file, version)
-        if is_read:
-            return OpenFile(file, version, warning=warning)
-        opened = self._typed(file, source, version, may_add_columns)
-        if opened is None:
-            return None
-        if opened.facts is None:
-            warning = _EMPTIED if warning == _CHANGED else ""
-        return opened._replace(warning=warning)
-
-    def _compared(self, file: UnreadFile, version: Json) -> tuple[bool, str]:
-        """Whether the rows of a file were read before, and its :attr:`OpenFile.warning`."""
         if file.name in file.lane.begun:
-            return False, ""
-        before = file.lane.done.get(file.name)
-        is_equal = file.content == version[-1]
-        if before and is_equal and before[:2] == version[:2]:  # it was only hidden
-            return True, ""
-        for earlier, begun in self._departures.partly_read(file.name):
+            return self._typed(file, source, version, may_add_columns)
+        for earlier, begun in self._begun_by_earlier_release:
             if self._partly_read.is_renamed_to(earlier, begun, file.name):
-                return True, f"{_RENAMED} {earlier}"  # whose lane reads the rest
-        origin = self._departures.origin_of(file.name, version)
-        if origin and origin.is_certain and origin.name != file.name:
-            return True, f"{_RENAMED} {origin.name}"
-        if before and is_equal:
-            return self._compared_to_equal(before, version)
-        if before and before[0] and self._has_changed(file.name, before, version):
-            return False, _CHANGED
-        if origin:
-            return False, (
-                f"is read as a new file. If it was moved from {origin.name}, its rows may repeat: "
-                "move finished files out of the watched folder"
-            )
-        return False, ""
+                return OpenFile(file, version, is_renamed=True)  # the lane of ``earlier`` reads it
+        return self._compared(file, source, version, may_add_columns)
 
-    def _has_changed(self, name: str, before: Json, version: Json) -> bool:
-        """False for a new file that only has the name of one that was removed or rotated."""
-        if not self._has_left(before, version):
-            return True
-        return before[0] < version[0] and self._watcher.has_grown_from(name, before)
+    def _identified(self, file: UnreadFile) -> tuple[SourceFile, Json] | None:
+        """The part of a file that can be read now, and its version; None if the file is gone."""
+        name, begun = file.renamed_to or file.name, file.lane.begun.get(file.name)
+        if not self._may_grow(name) or (begun and not is_of_prefix(begun["of"])):
+            return self._watcher.identified(name)
+        if not os.path.exists(below(self._root, name)):
+            return None
+        source = self._watcher.file(name)
+        if begun and file.renamed_to:
+            return replace(source, size_bytes=begun["version"][0], may_grow=True), begun["version"]
+        source = self._whole_rows(source, name)
+        if begun and source.size_bytes < begun["version"][0]:
+            source = replace(source, size_bytes=begun["version"][0])
+        identified = self._watcher.identified(name, source.size_bytes)
+        return identified and (source, identified[1])
 
-    def _has_left(self, before: Json, version: Json) -> bool:
-        is_replaced = inode_of(before) not in (0, inode_of(version))
-        is_rotated = is_replaced and self._watcher.has_file(before)
-        return is_rotated or missing_since(before) is not None
+    def _may_grow(self, name: str) -> bool:
+        is_text = self._watcher.format_of(name) in ("csv", "json")
+        return is_text and not is_compressed(name) and not is_uri(self._root)
 
-    def _compared_to_equal(self, before: Json, version: Json) -> tuple[bool, str]:
-        """Like :meth:`_compared`, for a file that differs from ``before`` only in its time."""
-        if self._has_left(before, version):
-            return False, _DELIVERED_AGAIN
-        return True, _SAME_CONTENT
+    def _whole_rows(self, source: SourceFile, name: str) -> SourceFile:
+        """Without a last line that may be growing, and what was added since the listing."""
+        if not self._may_grow(name):
+            return source
+        size_bytes = complete_bytes(source, self._watcher.stamp(name)[0])
+        return replace(source, size_bytes=size_bytes, may_grow=True)
 
-    def _typed(
+    def _compared(
         self, file: UnreadFile, source: SourceFile, version: Json, may_add_columns: bool
     ) -> OpenFile | None:
+        """Open a file at its first row that was not read before."""
+        verdict = self._repeats.verdict(file.name, version)
+        if verdict.waits:
+            return OpenFile(file, version, waits=True)
+        if not verdict.matches:
+            return self._unmatched(file, source, version, verdict, may_add_columns)
+        (origin, read, _), is_whole, doubt = verdict.matches[0]
+        if doubt and self._on_repeat != "skip":
+            opened = self._typed(file, source, version, may_add_columns)
+            if self._on_repeat == "fail" and opened and any(True for _ in opened.batches):
+                raise may_repeat(self._location(file), doubt)
+            return opened
+        if is_whole:
+            if origin != file.name:
+                _log.info("%s is skipped: it was read as %s", self._shown(file), origin)
+            known = with_rows(version, rows_of(read), sample_of(read))
+            return OpenFile(file, known, is_renamed=origin != file.name)
+        return self._typed(file, source, version, may_add_columns, after=(origin, read))
+
+    def _unmatched(
+        self,
+        file: UnreadFile,
+        source: SourceFile,
+        version: Json,
+        verdict: Verdict,
+        may_add_columns: bool,
+    ) -> OpenFile | None:
+        if self._repeats.predates_rotated_names(file.name, version):
+            return OpenFile(file, version)
+        opened = self._typed(file, source, version, may_add_columns)
+        if opened is None or opened.facts is None:
+            return opened
+        doubt = "" if self._on_repeat == "read" else self._doubt(opened, verdict)
+        if doubt and self._on_repeat == "fail":
+            raise may_repeat(self._location(file), doubt)
+        if doubt:
+            _log.warning("%s is skipped: it %s", self._shown(file), doubt)
+            samples = (sample_of(record.version) or "" for record in verdict.suspects)
+            return OpenFile(file, with_rows(version, None, next(samples, "")))
+        self.handover.read_as_new(file.name, version)
+        return opened
+
+    def _doubt(self, opened: OpenFile, verdict: Verdict) -> str:
+        """Why a file that starts with no recorded content may still have rows that were read."""
+        name, rows = opened.file.name, opened.batches
+        if 0 < opened.version[1] <= self._ledger.forgotten_ns and not opened.file.content:
+            return "is as old as files that were read and forgotten (if it is new, touch it)"
+        if doubt := verdict.unsampled_doubt(name):
+            return doubt
+        sample = "".join(sample_of(record.version) or "" for record in verdict.suspects)
+        if sample and isinstance(rows, FileRows) and has_sampled_row(rows.all(), sample):
+            earlier = verdict.suspects[0].name
+            return f"has rows that were read from {earlier}, but does not just add rows to its end"
+        return ""
+
+    def _typed(
+        self,
+        file: UnreadFile,
+        source: SourceFile,
+        version: Json,
+        may_add_columns: bool,
+        after: tuple[str, Json] | None = None,
+    ) -> OpenFile | None:
+        """``after`` is the name and version of the file whose rows this one starts with."""
         samples = partial(self._samples, self.waiting) if may_add_columns else None
         try:
             typed = self._typing.of(file.name, self._as_input(source), samples)
         except EmptyFileError as error:
-            return OpenFile(file, version, notes=(f"empty files skipped: 1 ({error})",))
+            is_waiting = source.size_bytes < file.size_bytes
+            notes = () if is_waiting else (f"empty files skipped: 1 ({error})",)
+            return OpenFile(file, version and with_rows(version, 0, ""), notes=notes)
         if typed is None:
             return None
         identity = tagged_fingerprint(source.size_bytes, source.tag)
         if source.tag and self._rules.since_0_4 and typed.facts.fingerprint != identity:
             raise changed(source.name)
-        batches = self._batches(typed, file.lane.begun.get(file.name))
-        return OpenFile(file, version, typed.facts, batches, typed.notes)
+        rows = FileRows(typed, self._typing, version, file.lane.begun.get(file.name), after)
+        return OpenFile(file, rows.version, typed.facts, rows, typed.notes)
 
-    def _batches(self, typed: Typed, begun: Json) -> Iterator[tuple[Json, pa.RecordBatch]]:
-        facts, typing = typed.facts, self._typing
-        start = begun or {"of": facts.fingerprint, "piece": 0, "rows": 0}
-        if start["of"] != facts.fingerprint:
-            raise interrupted(facts.source.name, is_gone=False)
-        reader = PieceReader(typed.schema, typing.columns, facts.row_bytes, typing.options)
-        for number in range(start["piece"], len(facts.pieces)):
-            rows = start["rows"] if number == start["piece"] else 0
-            for batch in reader.read([split_of(facts, [facts.pieces[number]])], rows):
-                rows += batch.num_rows
-                yield {"of": facts.fingerprint, "piece": number, "rows": rows}, batch
+    def _track(self, opened: OpenFile) -> None:
+        name = opened.file.renamed_to or opened.file.name
+        is_cut = self._may_grow(name) and opened.version[0] < opened.file.size_bytes
+        if is_cut and not (opened.file.renamed_to or opened.waits or name in self.unfinished):
+            _log.warning(
+                "the last line of %s has no line end, and waits until the file is closed",
+                self._shown(opened.file),
+            )
+        if is_cut or opened.waits:
+            self.unfinished.add(name)
+        else:
+            self.unfinished.discard(name)
 
     def _report(self, file: UnreadFile, opened: OpenFile | None) -> None:
         location = self._location(file)
@@ -253,13 +315,16 @@ class FileOpener:
     def _location(self, file: UnreadFile) -> str:
         return file.in_table.name if file.in_table else below(self._root, file.name)
 
+    def _shown(self, file: UnreadFile) -> str:
+        return without_secrets(self._location(file))
+
     def _as_input(self, file: SourceFile) -> SourceFile:
         return replace(file, rules=self._rules, outer_keys=self._outer_keys)
 
     def _samples(self, names: Sequence[str]) -> Iterator[SourceFile]:
         for name in names[:: len(names) // SAMPLED_FILES_MAX + 1]:
-            with suppress(InputError):  # its own worker reports that
-                yield self._as_input(self._watcher.file(name))
+            with suppress(InputError, OSError):  # its own worker reports that
+                yield self._as_input(self._whole_rows(self._watcher.file(name), name))
 
 
 def _is_small(facts: FileFacts) -> bool:

@@ -84,7 +84,8 @@ class FileTyping:
                 known = self._with_absent(facts, absent, waiting or tuple)
             check_columns(self.columns, known, file.name)
             own = unshredded(selected(known, self.options.select))
-            if file.schema is not None:
+            # The header of a growing file would make all its columns text.
+            if file.schema is not None or (file.may_grow and not facts.inspected_rows):
                 return Typed(facts, own, notes_of([facts], own))
             if extended(self.kept.schema, own, table) == self.kept.schema:
                 typed = self._conformed(facts, own)

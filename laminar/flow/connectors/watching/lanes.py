@@ -25,6 +25,7 @@ from laminar.flow.connectors.piece_reader import LANES
 from laminar.flow.connectors.source_context import SourceContext
 from laminar.flow.connectors.sources import Item
 from laminar.flow.connectors.watching.migration import migrated_position
+from laminar.flow.connectors.watching.row_samples import DIGITS
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.read.sources import SourceFile
 from laminar.state.snapshot import Json
@@ -32,6 +33,9 @@ from laminar.storage.cloud.request_threads import all_results
 
 REMEMBERED_S: Final = 7 * 86_400
 """How long a file or table is remembered after it was found missing: it may only be hidden."""
+MISSING_FILES_KEPT: Final = 1000
+MISSING_TABLES_KEPT: Final = 100
+"""Each lane remembers so many of the latest missing ones for longer."""
 MISSING_SINCE: Final = "missing_since"
 REPLACED: Final = "/"
 """Follows a name in :attr:`Lane.done` for its previous version, twice for the one before, and so
@@ -55,7 +59,22 @@ def inode_of(version: Json) -> int:
 
 def missing_since(version: Json) -> int | None:
     """When a completed file was found missing, in seconds since 1970."""
-    return int(version[3]) if len(version) > 4 else None
+    return version[3] if len(version) > 4 else None
+
+
+def rows_of(version: Json) -> int | None:
+    """The number of rows in a completed file, if they were counted."""
+    return version[4] if len(version) > 5 else None
+
+
+def sample_of(version: Json) -> str | None:
+    """See :mod:`.row_samples`. None for a file that a release up to 0.7 has read."""
+    return version[5] if len(version) > 5 else None
+
+
+def with_rows(version: Json, rows: int | None, sample: str | None) -> Json:
+    """The version of a file that is completed now."""
+    return [*version[:2], inode_of(version), None, rows, sample, version[-1]]
 
 
 def _identity(version: Json) -> tuple[int, str]:
@@ -64,29 +83,51 @@ def _identity(version: Json) -> tuple[int, str]:
 
 
 def _with_missing_since(version: Json, since_s: int) -> Json:
-    return [*version[:2], inode_of(version), since_s, version[-1]]
+    return [*version[:2], inode_of(version), since_s, *version[4:-1], version[-1]]
+
+
+def _has_grown(before: Json, version: Json) -> bool:
+    """Whether a file has kept its inode and its first row, and has more rows now."""
+    if inode_of(before) != inode_of(version) or before[0] > version[0]:
+        return False
+    sample = sample_of(before)
+    return sample is not None and (sample_of(version) or "").startswith(sample[:DIGITS])
 
 
 class Lane:
     """One split. Names are relative to the folder."""
 
-    def __init__(self, name: str, position: Json, segments: Segments | None) -> None:
+    def __init__(
+        self, name: str, position: Json, segments: Segments | None, earlier: Lane | None = None
+    ) -> None:
+        """The segments that an ``earlier`` state of the lane has are not read again."""
         saved = migrated_position(position or {})
         self.name = name
         self._store = segments
         self._names: list[str] = list(saved.get("segments", ()))
         """Oldest first."""
-        stored = list(map(segments.read, reversed(self._names))) if segments else []
+        known = dict(zip(earlier._names, earlier.done.maps[:0:-1], strict=False)) if earlier else {}
+        stored = [known.get(it) or segments.read(it) for it in self._names[::-1] if segments]
         self.done: ChainMap[str, Json] = ChainMap(dict(saved.get("done", {})), *stored)
-        """The version of each completed file: ``[size, time, inode, missing since, content hash]``.
+        """The version of each completed file.
 
-        The fourth item, or both the third and the fourth, may be left out.
+        That is ``[size, time, inode, missing since, rows, sample, content hash]``. Releases up to
+        0.7 stored only the first two, three or four items before the hash. The size and the hash
+        leave out a last line that was not complete.
         A file of a table has None, and is listed until the table's cursor has passed it.
         """
         self.begun: dict[str, Json] = dict(saved.get("begun", {}))
-        """The fingerprint of each partly read file, and the piece and row to continue at."""
+        """The fingerprint of each partly read file, and the piece and row to continue at.
+
+        Since release 0.8, a file outside a table also has its ``version`` and its ``total`` rows so
+        far.
+        """
         self.tables: dict[str, Json] = dict(saved.get("tables", {}))
         """The cursor in each table; see :mod:`.tables`."""
+        self.forgotten_ns: int = saved.get("forgotten_ns", 0)
+        """The latest modification time of any file that is no longer in ``done``."""
+        self.listed: Json = saved.get("listed")
+        """The clock of a worker's listing, and all lanes of that worker; see :mod:`.ledger`."""
         self._reported = self.position
 
     @property
@@ -96,6 +137,8 @@ class Lane:
             "segments": self._names.copy(),
             "begun": self.begun.copy(),
             "tables": self.tables.copy(),
+            "forgotten_ns": self.forgotten_ns,
+            "listed": self.listed,
         }
         filled = {key: part for key, part in parts.items() if part}
         return {"done": dict(self.done.maps[0]), **filled}
@@ -117,20 +160,33 @@ class Lane:
         """
         self.begun.pop(name, None)
         before = self.done.get(name)
-        if before and version and _identity(before) != _identity(version):
+        is_other = before and version and _identity(before) != _identity(version)
+        if is_other and not _has_grown(before, version):
             for age, earlier in enumerate(self.versions(name)[:REPLACED_VERSIONS_MAX], 1):
                 self.done[name + REPLACED * age] = earlier
         self.done[name] = version
 
+    def rewind(self, name: str) -> None:
+        """Undo the progress in a file that no :meth:`item` has reported."""
+        self.begun.pop(name, None)
+        if reported := self._reported.get("begun", {}).get(name):
+            self.begun[name] = reported
+
+    def begun_versions(self) -> list[tuple[str, Json]]:
+        """The name and the version, if it is known, of each partly read file."""
+        return [(name, begun.get("version")) for name, begun in self.begun.items()]
+
     def versions(self, name: str) -> list[Json]:
         """The versions that were read under a name, newest first."""
+        if not any(name in entries or name + REPLACED in entries for entries in self.done.maps):
+            return []
         names = (name + REPLACED * age for age in range(REPLACED_VERSIONS_MAX + 1))
         return [*filter(None, map(self.done.get, names))]
 
     def review_files(self, watcher: Watcher, now_s: int) -> set[str]:
         """Record which files are missing. Returns those to :meth:`forget`."""
         has_missing_table = any(MISSING_SINCE in cursor for cursor in self.tables.values())
-        expired = set()
+        expired, overdue = set(), []
         for name, version in dict(self.done).items():
             if version is None:
                 if not (has_missing_table or watcher.exists(name)):
@@ -142,14 +198,20 @@ class Lane:
             if since_s is None:
                 self.done[name] = _with_missing_since(version, now_s)
             elif now_s - since_s > REMEMBERED_S:
-                expired.add(name)
+                overdue.append((since_s, version[1], name))
+        for _, modified_ns, name in sorted(overdue)[:-MISSING_FILES_KEPT]:
+            expired.add(name)
+            self.forgotten_ns = max(self.forgotten_ns, min(modified_ns, now_s * 10**9))
         return expired
 
     def review_tables(self, present: Collection[str], now_s: int) -> None:
         """Record which tables are missing, and forget those that have been for too long."""
-        for key in self.tables.keys() - present:
+        missing = self.tables.keys() - present
+        for key in missing:
             self.tables[key] = {MISSING_SINCE: now_s} | self.tables[key]
-            if now_s - self.tables[key][MISSING_SINCE] > REMEMBERED_S:
+        by_age = sorted((self.tables[key][MISSING_SINCE], key) for key in missing)
+        for since_s, key in by_age[:-MISSING_TABLES_KEPT]:
+            if now_s - since_s > REMEMBERED_S:
                 del self.tables[key]
 
     def compact(self, listed_max: int) -> None:

@@ -1,18 +1,21 @@
 """Finds a partly read file that was renamed within a local folder, as by the rotation of logs.
 
-Invariant: the lane that has begun a file finishes it, under the name by which it began. The lane of
-the present name skips it. Each lane decides that from the last checkpoint and the listing alone, so
-a checkpoint may have the progress of either one without that of the other.
+Invariant: the lane that has begun a file finishes it, under the name by which it began, and up to
+the size that it had then. The lane of the present name reads only what follows. So a checkpoint may
+have the progress of either one without that of the other.
 """
 
 from __future__ import annotations
 
 from laminar.errors import InputError
 from laminar.flow.connectors.sources import START_OVER
+from laminar.flow.connectors.watching.contents import starts_with
+from laminar.flow.connectors.watching.lanes import inode_of
+from laminar.flow.connectors.watching.names import originals
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import keys_of
 from laminar.io.location import below
-from laminar.io.read.access.input_file import fingerprint
+from laminar.io.read.access.input_file import fingerprint, is_of_prefix
 from laminar.io.read.plan import Rules
 from laminar.io.read.sources import reason
 from laminar.state.snapshot import Json
@@ -42,11 +45,21 @@ class PartlyRead:
         if other == name or is_uri(self._root):
             return False
         size_bytes, modified_ns = self._watcher.stamp(other)
-        has_stamp = begun["of"].startswith(f"{size_bytes} {modified_ns} ")
-        return bool(has_stamp) and keys_of(other) == keys_of(name)
+        if is_of_prefix(begun["of"]):
+            version = begun["version"]
+            is_alike = (
+                version[:2] == [size_bytes, modified_ns]
+                or self._watcher.trace(other) == inode_of(version)
+                or (size_bytes >= version[0] and name in originals(other))
+            )
+        else:
+            is_alike = begun["of"].startswith(f"{size_bytes} {modified_ns} ")
+        return is_alike and keys_of(other) == keys_of(name)
 
     def _has_fingerprint(self, name: str, begun: Json) -> bool:
         location = below(self._root, name)
+        if is_of_prefix(begun["of"]):
+            return starts_with(location, begun["version"])
         try:
             return bool(fingerprint(location, self._rules) == begun["of"])
         except FileNotFoundError:

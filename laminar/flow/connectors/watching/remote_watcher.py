@@ -64,13 +64,10 @@ class RemoteWatcher(Watcher):
             for name, stamp in self._stamps.items()
             if before.get(name) != stamp or name in self._young
         ]
-        self._begin_poll()
-        for name, stamp in before.items():
-            if self._stamps.get(name) != stamp:
-                self._record_departure(name, list(stamp), stamp[0])
-        for name in changed:
-            if name not in before:
-                self._record_arrival(name, self._stamps[name][0])
+        self.departed = {
+            name: stamp[0] for name, stamp in before.items() if self._stamps.get(name) != stamp
+        }
+        self.clock_ns = max((modified_ns for _, modified_ns in self._stamps.values()), default=0)
         self._young = {name for name in changed if self._is_too_young(name, self._stamps[name][1])}
         ready = (name for name in changed if name not in self._young)
         return sorted(ready, key=lambda name: (self._stamps[name][1], natural_key(name)))
@@ -83,12 +80,18 @@ class RemoteWatcher(Watcher):
         """See :class:`.Watcher`."""
         return list(self._stamps[name])
 
+    def trace(self, name: str) -> int:
+        """See :class:`.Watcher`."""
+        return self._stamps[name][0]
+
     def file(self, name: str) -> SourceFile:
         """See :class:`.Watcher`."""
         size_bytes, _ = self._stamps[name]
         return self._described(name, size_bytes)
 
-    def identified(self, name: str) -> tuple[SourceFile, Json] | None:
+    def identified(
+        self, name: str, size_bytes: int | None = None
+    ) -> tuple[SourceFile, Json] | None:
         """See :class:`.Watcher`. The entity tag identifies the content, if the store has one."""
         uri = below(self._root, name)
         try:

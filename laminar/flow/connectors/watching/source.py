@@ -27,7 +27,6 @@ from laminar.flow.connectors.source_context import (
 )
 from laminar.flow.connectors.sources import FolderItem, Item, Source, WatchedSource
 from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
-from laminar.flow.connectors.watching.departures import Departures, lane_positions
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
 from laminar.flow.connectors.watching.file_opener import FileOpener
 from laminar.flow.connectors.watching.file_typing import FileTyping
@@ -40,13 +39,16 @@ from laminar.flow.connectors.watching.lanes import (
     missing_since,
     restored_lanes,
 )
+from laminar.flow.connectors.watching.ledger import Ledger, lane_positions
 from laminar.flow.connectors.watching.remote_watcher import RemoteWatcher
-from laminar.flow.connectors.watching.tables import TableFollower, latest_version, unordered_note
+from laminar.flow.connectors.watching.repeats import OnRepeat, may_repeat
+from laminar.flow.connectors.watching.tables import TableFollower, latest_version, unordered
 from laminar.flow.connectors.watching.watcher import FolderWatcher, Watcher
-from laminar.flow.operators.times import END_OF_TIME
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
 from laminar.io.hive import Keys, columns_of, keys_of
 from laminar.io.input_options import InputOptions
 from laminar.io.location import below, display_name
+from laminar.io.naming import natural_key
 from laminar.io.read.discovery import ICEBERG_METADATA, WILDCARD
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.listing import has_prefix
@@ -64,6 +66,9 @@ LISTED_WHEN_IDLE_MAX: Final = 2
 SEGMENTS_PER_SWEEP: Final = 64
 REVIEW_INTERVAL_S: Final = 3600.0
 """How often a continuous job checks which of its completed files are missing."""
+
+RETRY_INTERVAL_S: Final = 1.0
+"""The least time after which a file that waits is opened again."""
 
 REMOTE_POLL_INTERVAL_S: Final = 1.0
 PAUSE_PER_LISTING: Final = 10
@@ -86,7 +91,7 @@ class Available(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Folder(WatchedSource):
-    """A folder or a prefix to which complete files are added; or a table."""
+    """A folder or a prefix to which files or rows are added; or a table."""
 
     path: str
     columns: tuple[str, ...] | None
@@ -97,6 +102,7 @@ class Folder(WatchedSource):
     text_keys: tuple[str, ...] = ()
     """The partition columns that were text when the job first started; they stay text."""
     skip_changes: bool = False
+    on_repeat: OnRepeat = "fail"
     outputs: Outputs = Outputs()  # noqa: RUF009 - a value that never changes
     available: Available | None = None
     wanted: FileFilter = ALL_FILES
@@ -123,7 +129,8 @@ class Folder(WatchedSource):
         facts, rules, outputs = FIRST_RUN.get()
         self._check_exists(is_first_run=facts is None)
         check_report_path(self.options.bad_rows, [self.path])
-        folder = replace(self, wanted=self.wanted.excluding(self.path, outputs))
+        wanted = self.wanted.excluding(self.path, outputs, may_cycle=self.on_repeat == "read")
+        folder = replace(self, wanted=wanted)
         available = folder._available() if AVAILABLE_NOW.get() else None
         if facts is None and not rules.legacy:
             text = _text_keys(available.names if available else folder.watcher().poll())
@@ -227,11 +234,16 @@ class _Reading:
         typing = FileTyping(
             folder.options, folder.columns, folder.text_keys, folder.outputs, self._kept, Siblings()
         )
-        self._departures = Departures(self._watcher, self._lanes, self._context, self._segments)
-        self._opener = FileOpener(
-            folder.path, folder.rules, self._watcher, typing, self._departures
+        is_continuous = folder.available is None
+        self._ledger = Ledger(
+            self._watcher, self._lanes, self._context, self._segments, is_continuous=is_continuous
         )
-        self._due_at = self._review_at = time.monotonic()
+        self._opener = FileOpener(
+            folder.path, folder.rules, self._watcher, typing, self._ledger, folder.on_repeat
+        )
+        self._postponed: list[str] = []
+        """The changed files of an earlier listing whose backlog was not read."""
+        self._due_at = self._review_at = self._retry_at = time.monotonic()
 
     @property
     def is_due(self) -> bool:
@@ -243,11 +255,25 @@ class _Reading:
         if not self._lanes:
             return False
         listed_us = time.time_ns() // 1000
-        backlog = self._backlog()
-        compact = partial(self._compact, listed_max=LISTED_MAX)
-        reader = BacklogReader(self._opener, self._times, compact)
-        yield from reader.items(backlog, keeps_order=self._folder.outputs.has_changes)
-        has_moved = bool(backlog)
+        changed, tables = self._listing()
+        backlog = self._backlog(changed, tables)
+        any_lane = next(iter(self._lanes.values()))
+        listed = [self._watcher.clock_ns, [*map(int, self._lanes)]]
+        must_wait = self._opener.handover.must_wait(backlog)
+        if must_wait or (self._ledger.is_shared and any_lane.listed != listed):
+            any_lane.listed = listed
+            yield self._holding_watermark(any_lane)
+        if must_wait:
+            self._postponed = changed
+            return False
+        self._followers = {key: self._followers.get(key) or self._follower(key) for key in tables}
+        for follower in self._followers.values():
+            backlog += follower.unread()
+        if not (yield from self._rows(backlog)):
+            self._postponed, self._followers = changed, {}
+            yield self._holding_watermark(any_lane)
+            return True
+        has_moved = any(file.name not in self._opener.unfinished for file in backlog)
         for follower in self._followers.values():
             for lane in follower.advance():
                 has_moved = True
@@ -256,9 +282,9 @@ class _Reading:
             self._review_at = time.monotonic() + REVIEW_INTERVAL_S
             for lane in self._lanes.values():
                 lane.forget(lane.review_files(self._watcher, int(time.time())))
-                compact(lane)
+                self._compact(lane, LISTED_MAX)
+            self._ledger.rebuild()
         if self._times is not None:
-            any_lane = next(iter(self._lanes.values()))
             yield FolderItem.of(any_lane.item(NO_ROWS), END_OF_TIME, listed_us=listed_us)
         return has_moved
 
@@ -278,9 +304,28 @@ class _Reading:
             if lane.has_unreported_changes:
                 yield lane.item(NO_ROWS)
 
-    def _backlog(self) -> list[UnreadFile]:
-        """This worker's unread files: any that are partly read, then the oldest first."""
-        changed, tables = self._listing()
+    def _rows(self, backlog: Sequence[UnreadFile]) -> Generator[Item, None, bool]:
+        """Returns False if a file was rotated meanwhile, so that a new listing is needed."""
+        began = time.thread_time()
+        compact = partial(self._compact, listed_max=LISTED_MAX)
+        reader = BacklogReader(self._opener, self._times, compact)
+        try:
+            yield from reader.items(backlog, keeps_order=self._folder.outputs.has_changes)
+        except InputError:
+            if self._folder.available is None and self._opener.abandon_if_rotated():
+                return False
+            raise
+        if backlog and all(file.name in self._opener.unfinished for file in backlog):
+            pause_s = min(PAUSE_S_MAX, PAUSE_PER_LISTING * (time.thread_time() - began))
+            self._retry_at = time.monotonic() + max(RETRY_INTERVAL_S, pause_s)
+        return True
+
+    def _holding_watermark(self, lane: Lane) -> Item:
+        item = lane.item(NO_ROWS)
+        return item if self._times is None else FolderItem.of(item, BEGIN_OF_TIME)
+
+    def _backlog(self, changed: list[str], tables: Collection[str]) -> list[UnreadFile]:
+        """This worker's unread files outside tables: the partly read ones, then oldest first."""
         backlog = [
             self._opener.continued(lane, name)
             for lane in self._lanes.values()
@@ -290,38 +335,30 @@ class _Reading:
         in_place = {file.name for file in backlog if not file.renamed_to}
         names = (name for name in changed if name not in in_place)
         backlog += _unread_files(names, self._lanes, self._watcher)
-        for file in backlog:
-            self._check_not_in_table(file, tables)
+        backlog = [file for file in backlog if not self._is_of_missing_table(file, tables)]
         for lane in self._lanes.values():
             lane.review_tables(tables, int(time.time()))
-        self._departures.update()
-        for earlier, name in self._departures.unnoticed_moves():
-            _log.warning(
-                "%s seems to have the rows of %s, which was read: they repeat, unless another "
-                "warning says that the file is skipped",
-                below(self._folder.display, name),
-                earlier,
-            )
+        handover = self._opener.handover
+        self._ledger.update(needs_checkpoint=bool(backlog) or handover.needs_checkpoint)
+        handover.confirm()
         self._opener.waiting = changed
         if self._folder.is_remote and self._kept.schema:  # spares requests for old objects
             self._opener.waiting = [file.name for file in backlog]
-        self._followers = {key: self._followers.get(key) or self._follower(key) for key in tables}
-        for follower in self._followers.values():
-            backlog += follower.unread()
         return backlog
 
-    def _check_not_in_table(self, file: UnreadFile, tables: Collection[str]) -> None:
+    def _is_of_missing_table(self, file: UnreadFile, tables: Collection[str]) -> bool:
         """Without its log, the files of a table would look like new ones."""
+        if not file.name.endswith(".parquet") or file.name in file.lane.begun:
+            return False
         for key in file.lane.tables.keys() - tables:
-            if not (_is_in_table(file.name, key) and file.name.endswith(".parquet")):
-                continue
-            place = below(self._folder.display, file.name)
-            if MISSING_SINCE not in file.lane.tables[key]:
-                raise InputError(
-                    f"{place} is in a followed table whose log is missing: restore the log. If "
-                    "plain files have replaced the table, run the job once without them"
-                )
-            _log.warning("%s is where a followed table was, so its rows may repeat", place)
+            missing_s = file.lane.tables[key].get(MISSING_SINCE, math.inf)
+            is_older = self._watcher.stamp(file.name)[1] // 10**9 <= missing_s
+            if _is_in_table(file.name, key) and is_older:
+                if self._folder.on_repeat == "fail":
+                    doubt = "is in a followed table whose log is missing (restore the log)"
+                    raise may_repeat(below(self._folder.display, file.name), doubt)
+                return self._folder.on_repeat == "skip"
+        return False
 
     def _listing(self) -> tuple[list[str], list[str]]:
         """The files that are new to this reader, and all tables."""
@@ -335,7 +372,21 @@ class _Reading:
         if "0" in self._lanes:
             for note in self._watcher.take_notes():
                 _log.warning("%s: %s", self._folder.display, note)
-        return changed, self._watcher.tables
+        return self._with_earlier(changed), self._watcher.tables
+
+    def _with_earlier(self, changed: list[str]) -> list[str]:
+        """``changed`` and the files that earlier polls have left unread, oldest first."""
+        watcher = self._watcher
+        earlier, self._postponed = self._postponed, []
+        self._opener.unfinished = {name for name in self._opener.unfinished if name in watcher}
+        # Rows of a file that waits must not be overtaken by those of its successor.
+        if self._opener.unfinished and (changed or time.monotonic() >= self._retry_at):
+            earlier = [*earlier, *self._opener.unfinished]
+            self._retry_at = time.monotonic() + RETRY_INTERVAL_S
+        if not earlier:
+            return changed
+        names = {*changed, *filter(watcher.is_ready, earlier)}
+        return sorted(names, key=lambda name: (watcher.stamp(name)[1], natural_key(name)))
 
     def _compact(self, lane: Lane, listed_max: int) -> None:
         lane.compact(listed_max)
@@ -344,8 +395,8 @@ class _Reading:
 
     def _follower(self, key: str) -> TableFollower:
         folder = self._folder
-        if folder.outputs.order and "0" in self._lanes and (why := self._why_unordered()):
-            _log.warning("%s: %s", folder.display, unordered_note(why))
+        if folder.outputs.order and (why := self._why_unordered()):
+            raise unordered(folder.display, why)
         return TableFollower(
             folder.path,
             key,
@@ -353,6 +404,7 @@ class _Reading:
             self._agreed,
             self._read_before,
             skip_changes=folder.skip_changes,
+            on_repeat=folder.on_repeat,
             in_commit_order=folder.outputs.order == "direct",
             until=folder.available.versions[key] if folder.available else None,
         )
@@ -361,7 +413,7 @@ class _Reading:
         if self._folder.outputs.order == "indirect":
             return "another stateful step precedes them"
         if len(self._lanes) < LANES:
-            return "several workers read the table"
+            return "several workers read the table (if it is new, run the job again)"
         is_sorted = self._times and not self._folder.outputs.has_changes
         return "the job reads its files by event time" if is_sorted else None
 

@@ -27,6 +27,7 @@ from laminar.flow.connectors.watching.lanes import (
     missing_since,
 )
 from laminar.flow.connectors.watching.migration import MigratedCursors
+from laminar.flow.connectors.watching.repeats import OnRepeat, may_repeat
 from laminar.io.location import below, display_name
 from laminar.io.read.discovery import table_at
 from laminar.io.read.sources import Kinds, SourceFile, canonical_name
@@ -46,11 +47,12 @@ def latest_version(root: str, key: str) -> Version | None:
     return None if table is None else open_log(*table, "").latest
 
 
-def unordered_note(why: str) -> str:
-    """The warning for aggregates that depend on an order which the job cannot keep."""
-    return (
-        "first, last and the changes of a key may not follow the order of the table's commits, "
-        f"because {why}: order the rows with event_time()"
+def unordered(table: str, why: str) -> InputError:
+    """The error for steps that depend on an order which the job cannot keep."""
+    return InputError(
+        f"{table}: a step depends on the order of a key's rows, but the job cannot keep the order "
+        f"of the table's commits, because {why}. Order the rows with event_time() or version=, or "
+        "accept any order with arrival_order()"
     )
 
 
@@ -71,10 +73,11 @@ class TableFollower:
         read_before: Callable[[], Collection[str]],
         *,
         skip_changes: bool,
+        on_repeat: OnRepeat,
         in_commit_order: bool,
         until: Version | None,
     ) -> None:
-        self._in_commit_order = in_commit_order
+        self._in_commit_order, self._on_repeat = in_commit_order, on_repeat
         self._root, self._key, self._lanes = root, key, lanes
         self._location, self._until = _location(root, key), until
         self._agreed, self._read_before, self._skip_changes = agreed, read_before, skip_changes
@@ -88,6 +91,9 @@ class TableFollower:
         """The files with new rows, oldest first. Call :meth:`advance` when all are read."""
         if (log := self._reopened()) is None:
             return []
+        if (doubt := self._doubt(log)) and self._is_skipped(str(self), doubt):
+            self._opened = None
+            return []
         groups: dict[str, list[Lane]] = {}
         for lane in self._lanes.values():
             if MISSING_SINCE in lane.tables.get(self._key, ()):
@@ -95,15 +101,7 @@ class TableFollower:
                 del cursor[MISSING_SINCE]
                 if cursor["version"][0] == log.latest[0]:
                     lane.tables[self._key] = cursor
-                elif lane.name == "0":
-                    _log.warning(
-                        "%s has replaced a table that was read, and is read from its start, so "
-                        "rows may repeat",
-                        self,
-                    )
             if self._key not in lane.tables:
-                if lane.name == "0":
-                    self._warn_if_moved(lane, log)
                 lane.tables[self._key] = {"version": self._start(log), "is_snapshot": True}
             cursor = lane.tables[self._key]
             groups.setdefault(json.dumps(cursor | {"file": None}, sort_keys=True), []).append(lane)
@@ -127,22 +125,32 @@ class TableFollower:
     def __str__(self) -> str:
         return display_name(self._location) if is_uri(self._location) else self._location
 
-    def _warn_if_moved(self, lane: Lane, log: TableLog) -> None:
-        """The cursors cannot move with a table, because a file's path decides its split."""
-        for key, cursor in lane.tables.items():
-            if cursor["version"][0] == log.latest[0]:
-                _log.warning(
-                    "%s is the table that was read at %s, or a copy of it, so its rows repeat: "
-                    "move finished tables out of the watched folder",
-                    self,
-                    key,
-                )
+    def _doubt(self, log: TableLog) -> str:
+        """Why a table that would be read from its start may have rows that were read.
+
+        The cursors cannot move with a table, because a file's path decides its split.
+        """
+        for lane in self._lanes.values():
+            own = lane.tables.get(self._key)
+            if own and (own["version"][0] == log.latest[0] or MISSING_SINCE not in own):
+                continue
+            for key, cursor in lane.tables.items():
+                if cursor["version"][0] == log.latest[0]:
+                    return f"is the table that was read at {key}, or a copy of it"
+            if own:
+                return "has replaced a table that was read"
+        return ""
+
+    def _is_skipped(self, place: str, doubt: str) -> bool:
+        """Raises :class:`~laminar.errors.InputError` unless the user has decided."""
+        if self._on_repeat == "fail":
+            raise may_repeat(place, doubt, is_movable=place == str(self) and self._key != ".")
+        return self._on_repeat == "skip"
 
     def _is_read(self, file: UnreadFile) -> bool:
         version = file.lane.done.get(file.name)
         if version and missing_since(version) is not None:
-            _log.warning("%s: an earlier %s was read, so rows may repeat", self, file.name)
-            return False
+            return self._is_skipped(f"{self}: {file.name}", "has the name of a file that was read")
         return file.name in file.lane.done
 
     def _reopened(self) -> TableLog | None:
@@ -194,8 +202,7 @@ class TableFollower:
                 snapshot = partial(self._ordered_snapshot, log, cursor["version"])
             commits.insert(0, Commit(cursor["version"], (), snapshot))
         for commit in commits:
-            self._check(commit, warns="0" in own)
-            is_skipped = self._skip_changes and bool(commit.change or commit.restore)
+            is_skipped = self._skips(log, commit, warns="0" in own)
             if is_skipped and not migrated:
                 continue
             files = {self._name(file): file for file in self._call(commit.added)}
@@ -210,27 +217,37 @@ class TableFollower:
 
     def _ordered_snapshot(self, log: TableLog, version: Version) -> list[SourceFile]:
         files, orders = log.snapshot(version), log.append_orders(version)
-        if any(file.name not in orders for file in files) and "0" in self._lanes:
+        if any(file.name not in orders for file in files):
             why = "rows were rewritten, or commits expired, before the job first read it"
-            _log.warning("%s: %s", self, unordered_note(why))
+            raise unordered(str(self), why)
         return sorted(files, key=lambda file: orders.get(file.name, ()))
 
-    def _check(self, commit: Commit, *, warns: bool) -> None:
-        """Stop at a commit that changes rows, or report that it is skipped."""
+    def _skips(self, log: TableLog, commit: Commit, *, warns: bool) -> bool:
+        """Whether a commit is skipped. Stops at one that changes rows, or may repeat some."""
         if commit.change and not self._skip_changes:
             raise InputError(
                 f"{self}: {commit.change} updates or deletes rows, but a stream can only follow "
                 f"appends: pass skip_changes=True to ignore such commits, or {START_OVER}"
             )
-        if not warns:
-            return
-        if commit.change:
-            _log.warning("%s: skipped %s, which updates or deletes rows", self, commit.change)
-        if commit.restore:
-            verb = "skipped" if self._skip_changes else "emitting"
-            _log.warning("%s: %s %s, which brings back deleted rows", self, verb, commit.restore)
-        if commit.warning and self._skip_changes:
-            _log.warning("%s: %s", self, commit.warning)
+        if self._skip_changes and (commit.change or commit.restore):
+            effect = "updates or deletes rows" if commit.change else "brings back deleted rows"
+            if warns:
+                _log.warning(
+                    "%s: skipped %s, which %s", self, commit.change or commit.restore, effect
+                )
+            return True
+        if commit.restore and self._has_skipped_changes(log):
+            doubt = "brings back rows whose deletion was skipped"
+            return self._is_skipped(f"{self}: {commit.restore}", doubt)
+        return bool(commit.doubt) and self._is_skipped(f"{self}:", commit.doubt)
+
+    def _has_skipped_changes(self, log: TableLog) -> bool:
+        """Otherwise, all deleted rows were gone before the job started, and are new to it."""
+        try:
+            commits = self._call(partial(log.commits, self._start(log)))
+        except InputError:  # the log no longer tells
+            return True
+        return any(commit.change for commit in commits)
 
     def _name(self, file: SourceFile) -> str:
         """The name of a file as the folder has it, whatever links lead there."""

@@ -11,24 +11,22 @@ import os
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
-from hashlib import file_digest, sha256
+from hashlib import sha256
 from typing import Final
 
-import pyarrow as pa
-
 from laminar.errors import InputError
+from laminar.flow.connectors.watching.contents import BLOCK_BYTES
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
+from laminar.flow.connectors.watching.names import uncompressed, unrotated
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, is_in_table, plain_file
 from laminar.io.read.plan import SourceFormat
-from laminar.io.read.sources import COMPRESSED, Kinds, SourceFile
+from laminar.io.read.sources import Kinds, SourceFile, format_of
 from laminar.state.snapshot import Json
 
 NOTES_MAX: Final = 100
-FORMER_NAMES_MAX: Final = 16
 CLOCK_SKEW_S_MAX: Final = 60.0
 RECHECKS_PER_POLL: Final = 64
 SETTLE_S: Final = 2.0
@@ -47,24 +45,23 @@ class _Directory:
     """Whether the directory is a table's root, or inside one. The log then gives its files."""
 
 
+class _KindsWithRotated(Kinds):
+    def of(self, name: str) -> SourceFormat | None:
+        return format_of(name) or format_of(unrotated(name)) or super().of(name)
+
+
 class Watcher(ABC):
     """The input files of a folder or a prefix, by their relative names. Methods block."""
 
     def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
-        self.departed: dict[str, list[int]] = {}
-        """The former stamps of the files that the last poll found to be gone or replaced."""
-        self.former_names: dict[str, list[str]] = {}
-        """For files that the last poll has found, the departed ones that they may be."""
-        self._traces: dict[int, list[str]] = {}
-        self._earlier_traces: dict[int, list[str]] = {}
-        """The files that departed in the last poll, and in the one before, by their trace.
-
-        A trace is what a move preserves: the inode of a file, or the size of an object.
-        """
+        self.departed: dict[str, int] = {}
+        """The former :meth:`trace` of the files that the last poll found to be gone or replaced."""
+        self.clock_ns = 0
+        """The latest change that the last poll has seen, by the clock of the storage."""
         self._wanted = wanted
         self._young: set[str] = set()
         """The files that a later poll will report, once they are old enough."""
-        self._kinds = Kinds(input_format)
+        self._kinds = _KindsWithRotated(input_format)
         self._format = input_format
         self._skipped = Kinds(input_format)
         """What there is no note on yet."""
@@ -97,47 +94,46 @@ class Watcher(ABC):
         """The size and modification time of a file at the last poll."""
 
     @abstractmethod
+    def trace(self, name: str) -> int:
+        """What a move preserves: the inode of a file, or the size of an object."""
+
+    @abstractmethod
     def file(self, name: str) -> SourceFile:
         """Describe a file that :meth:`poll` has reported."""
 
     @abstractmethod
-    def identified(self, name: str) -> tuple[SourceFile, Json] | None:
-        """A file as it is now, with the version that ``Lane.done`` records; None if it is gone."""
+    def identified(
+        self, name: str, size_bytes: int | None = None
+    ) -> tuple[SourceFile, Json] | None:
+        """A file as it is now, and its version; None if it is gone.
+
+        With ``size_bytes``, both describe only the start of a local file.
+        """
+
+    def format_of(self, name: str) -> SourceFormat | None:
+        """The format of a file of that name, if it is known."""
+        return self._kinds.of(name)
 
     def is_unchanged(self, name: str, version: Json) -> bool:
         """Whether the last poll has seen a file with the size and time of ``version``."""
         return name in self and self.stamp(name) == version[:2]
 
-    def has_grown_from(self, name: str, version: Json) -> bool:
-        """Whether a file is known to start with the content of ``version``."""
+    def is_ready(self, name: str) -> bool:
+        """Whether the last poll has seen a file, and does not hold it back for its age."""
+        return name in self and name not in self._young
+
+    def has_links(self, name: str) -> bool:
+        """Whether a file has several hard links."""
         return False
 
-    def decompressed_version(self, name: str) -> Json:
-        """The version of a compressed file's content, without a time; None if it is unknown."""
-        return None
-
-    def has_file(self, version: Json) -> bool:
-        """Whether the last poll has seen the very file of ``version``, under any name."""
-        return False
+    def names_of(self, inode: int) -> list[str]:
+        """The names under which the last poll has seen a local file."""
+        return []
 
     def take_notes(self) -> tuple[str, ...]:
         """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
         return skipped.notes
-
-    def _begin_poll(self) -> None:
-        self.departed, self.former_names = {}, {}
-        self._earlier_traces, self._traces = self._traces, {}  # a listing is not atomic
-
-    def _record_departure(self, name: str, stamp: list[int], trace: int) -> None:
-        self.departed[name] = stamp
-        names = self._traces.setdefault(trace, [])
-        if len(names) < FORMER_NAMES_MAX:
-            names.append(name)
-
-    def _record_arrival(self, name: str, trace: int) -> None:
-        if names := self._traces.get(trace) or self._earlier_traces.get(trace):
-            self.former_names[name] = names
 
     def _is_too_young(self, name: str, modified_ns: int) -> bool:
         if not self._wanted.is_too_young(modified_ns):
@@ -161,7 +157,8 @@ class Watcher(ABC):
         return former is not None
 
     def _is_wanted(self, name: str) -> bool:
-        if not self._wanted.matches(name):
+        current = name if unrotated(name) == name else uncompressed(unrotated(name))
+        if not (self._wanted.matches(name) or self._wanted.matches(current)):
             return False
         if self._kinds.of(name):
             return True
@@ -192,8 +189,8 @@ class FolderWatcher(Watcher):
         self._aliases: set[str] = set()
         """The links that are skipped."""
         self._rechecks: list[str] = []
-        self._stamp_set: set[object] | None = None
-        """The values of ``_stamps``, once they were needed after a poll."""
+        self._by_inode: dict[int, list[str]] | None = None
+        """The names of the files, once they were needed after a poll."""
 
     def __contains__(self, name: str) -> bool:
         return self._root + name in self._stamps
@@ -210,53 +207,56 @@ class FolderWatcher(Watcher):
         modified_ns, size_bytes, _ = self._stamps[self._root + name] or (0, 0, 0)
         return [size_bytes, modified_ns]
 
+    def trace(self, name: str) -> int:
+        """See :class:`Watcher`."""
+        return (self._stamps[self._root + name] or (0, 0, 0))[2]
+
     def file(self, name: str) -> SourceFile:
         """See :class:`Watcher`."""
         return plain_file(self._root + name, self._kinds)
 
-    def identified(self, name: str) -> tuple[SourceFile, Json] | None:
-        """See :class:`Watcher`."""
+    def identified(
+        self, name: str, size_bytes: int | None = None
+    ) -> tuple[SourceFile, Json] | None:
+        """See :class:`Watcher`. The file that was listed is also gone if another has its name."""
         if not os.path.exists(self._root + name):
             return None
-        described = self.file(name)
+        described, digest = self.file(name), sha256()
         with open(described.name, "rb") as file:
             status = os.fstat(file.fileno())
-            content = file_digest(file, "sha256").hexdigest()[:16]
-        return described, [status.st_size, status.st_mtime_ns, status.st_ino, content]
-
-    def has_grown_from(self, name: str, version: Json) -> bool:
-        """See :class:`Watcher`."""
-        digest, remaining = sha256(), version[0]
-        with suppress(FileNotFoundError), open(self._root + name, "rb") as file:  # moved again
-            while block := file.read(min(remaining, 1 << 20)):
-                digest.update(block)
-                remaining -= len(block)
-        return digest.hexdigest().startswith(version[-1])
-
-    def decompressed_version(self, name: str) -> Json:
-        """See :class:`Watcher`."""
-        if not is_compressed(name):
-            return None
-        digest, size_bytes = sha256(), 0
-        try:
-            with pa.input_stream(self._root + name) as file:
-                while block := file.read(1 << 20):
-                    digest.update(block)
-                    size_bytes += len(block)
-        except OSError:  # reading its rows reports that
-            return None
-        return [size_bytes, 0, digest.hexdigest()[:16]]
+            # Two mounts of one folder may disagree on its inodes.
+            has_stamp = self.stamp(name) == [status.st_size, status.st_mtime_ns]
+            if not has_stamp and self.trace(name) != status.st_ino:
+                return None
+            size_bytes = status.st_size if size_bytes is None else size_bytes
+            for start in range(0, size_bytes, BLOCK_BYTES):
+                digest.update(file.read(min(BLOCK_BYTES, size_bytes - start)))
+        return described, [size_bytes, status.st_mtime_ns, status.st_ino, digest.hexdigest()[:16]]
 
     def is_unchanged(self, name: str, version: Json) -> bool:
         """See :class:`Watcher`. A file that has left a link behind has moved."""
         return super().is_unchanged(name, version) and self._root + name not in self._aliases
 
-    def has_file(self, version: Json) -> bool:
+    def is_ready(self, name: str) -> bool:
         """See :class:`Watcher`."""
-        if self._stamp_set is None:
-            self._stamp_set = set(self._stamps.values())
-        size_bytes, modified_ns, inode = version[:3]
-        return (modified_ns, size_bytes, inode) in self._stamp_set
+        path = self._root + name
+        return (
+            bool(self._stamps.get(path)) and path not in self._young and path not in self._aliases
+        )
+
+    def has_links(self, name: str) -> bool:
+        """See :class:`Watcher`."""
+        status = _status(self._root + name)
+        return status is not None and status.st_nlink > 1
+
+    def names_of(self, inode: int) -> list[str]:
+        """See :class:`Watcher`."""
+        if self._by_inode is None:
+            self._by_inode = {}
+            for path, stamp in self._stamps.items():
+                if stamp and path not in self._aliases:
+                    self._by_inode.setdefault(stamp[2], []).append(path.removeprefix(self._root))
+        return self._by_inode.get(inode, [])
 
     @property
     def tables(self) -> list[str]:
@@ -268,17 +268,18 @@ class FolderWatcher(Watcher):
         """See :class:`Watcher`."""
         self._rechecks = self._rechecks or list(self._stamps)
         suspects = {*self._rechecks[-RECHECKS_PER_POLL:], *self._young}
-        self._young, self._stamp_set = set(), None
-        self._begin_poll()
+        self._young, self._by_inode, self.departed = set(), None, {}
         del self._rechecks[-RECHECKS_PER_POLL:]
         changed, resolved = [], cache(self._resolved)
         try:
-            self._scan(suspects)
+            known = len(suspects)
+            self._scan(suspects, relists_unsettled=True)
+            if len(suspects) > known:  # a file may have come from a directory that was listed first
+                self._scan(suspects, relists_unsettled=False)
             for path in sorted(filter(self._stamps.__contains__, suspects)):
                 status = _status(path)
                 stamp = status and (status.st_mtime_ns, status.st_size, status.st_ino)
-                if stamp and self._stamps[path] is None:
-                    self._record_arrival(path.removeprefix(self._root), stamp[2])
+                self.clock_ns = max(self.clock_ns, status.st_ctime_ns if status else 0)
                 if stamp and self._is_too_young(path, stamp[0]):
                     self._young.add(path)
                     continue
@@ -292,7 +293,7 @@ class FolderWatcher(Watcher):
             raise InputError(f"{error.filename}: {error.strerror}") from error
         return [name for *_, name in sorted(changed)]
 
-    def _scan(self, suspects: set[str]) -> None:
+    def _scan(self, suspects: set[str], *, relists_unsettled: bool) -> None:
         before, self._directories, pending = self._directories, {}, [self._root]
         while pending:
             path = pending.pop()
@@ -300,10 +301,11 @@ class FolderWatcher(Watcher):
             try:
                 status, now = os.stat(path), time.monotonic()
                 stamp = status.st_ctime_ns, status.st_ino
-                if directory.stamp != stamp:
+                self.clock_ns = max(self.clock_ns, status.st_ctime_ns)
+                if has_changed := directory.stamp != stamp:
                     directory.stamp, directory.settles_at = stamp, now + SETTLE_S
                     directory.settled = False
-                if not directory.settled:
+                if has_changed or (relists_unsettled and not directory.settled):
                     directory.settled = now >= directory.settles_at
                     suspects.update(self._update(directory, self._list(path, directory)))
             except FileNotFoundError:
@@ -350,8 +352,7 @@ class FolderWatcher(Watcher):
 
     def _note_departure(self, path: str) -> None:
         if known := self._stamps.get(path):
-            name = path.removeprefix(self._root)
-            self._record_departure(name, self.stamp(name), known[2])
+            self.departed[path.removeprefix(self._root)] = known[2]
 
     def _resolved(self, path: str) -> str:
         """``path`` without the links below the root."""
@@ -375,11 +376,6 @@ class FolderWatcher(Watcher):
             return True
         self._links[path] = own
         return False
-
-
-def is_compressed(name: str) -> bool:
-    """Whether a file has the extension of a compression format."""
-    return os.path.splitext(name)[1].lower() in COMPRESSED
 
 
 def _status(path: str) -> os.stat_result | None:

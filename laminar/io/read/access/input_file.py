@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -23,13 +24,24 @@ from laminar.storage.cloud.retries import mark_reached
 TAIL_BYTES: Final = 64 << 10
 """The end of a file, which has the footer of most Parquet and Arrow files."""
 
+_PREFIX: Final = " prefix "
+
 
 class InputFile:
-    """A local or remote input file that holds no descriptor. Methods raise ``OSError``."""
+    """A local or remote input file that holds no descriptor. Methods raise ``OSError``.
+
+    With ``prefix_bytes``, it is the start of a local file, to which a program may be appending.
+    """
 
     def __init__(
-        self, name: str, version: Version | None = None, *, needs_tail: bool = False
+        self,
+        name: str,
+        version: Version | None = None,
+        *,
+        needs_tail: bool = False,
+        prefix_bytes: int | None = None,
     ) -> None:
+        self._is_prefix = prefix_bytes is not None
         self.name = name
         self.path = local_path(name)
         self.remote: RemoteFile | None = None
@@ -40,13 +52,13 @@ class InputFile:
             self.size = self.remote.size
         else:
             self._status = os.stat(self.path)
-            self.size = self._status.st_size
+            self.size = self._status.st_size if prefix_bytes is None else prefix_bytes
 
     @classmethod
     def planned(cls, split: Split) -> InputFile:
         """The file of ``split``. Call :func:`confirm_reads` before relying on its bytes."""
         mark_reached(split.source)
-        file = cls(split.source, _planned_version(split))
+        file = cls(split.source, _planned_version(split), prefix_bytes=_planned_prefix(split))
         file.check(split)
         return file
 
@@ -82,6 +94,12 @@ class InputFile:
         if self.remote:
             cursor: Any = Cursor(self.remote)
             return pa.PythonFile(cursor, "r")
+        if self._is_prefix and self._status:
+            prefix: Any = _Prefix(self.path or "", self.size)
+            if not os.path.samestat(os.fstat(prefix.fileno()), self._status):
+                prefix.close()
+                raise changed(self.name)
+            return pa.PythonFile(prefix, "r")
         return pa.OSFile(self.path or "", "rb")
 
     def fingerprint(self, rules: Rules = Rules.CURRENT) -> str:
@@ -90,6 +108,8 @@ class InputFile:
         It has an object's entity tag, or else the size, the time and a hash of the tail, because
         times are coarse. It has no inode number: mounts of one bucket do not agree on those.
         """
+        if self._is_prefix:
+            return f"{self.size}{_PREFIX}{xxhash.xxh3_64_hexdigest(self.tail)}"
         if self.remote and self.remote.tag and rules.since_0_4:
             return tagged_fingerprint(self.size, self.remote.tag)
         time_ns = self._status.st_mtime_ns if self._status else modified_ns(self.name)
@@ -104,6 +124,23 @@ class InputFile:
             raise changed(self.name)
 
 
+class _Prefix(io.FileIO):
+    """The first bytes of a file, for ``pyarrow.PythonFile``."""
+
+    def __init__(self, path: str, size_bytes: int) -> None:
+        super().__init__(path)
+        self._size_bytes = size_bytes
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        left = max(0, self._size_bytes - self.tell())
+        return super().read(left if size is None or size < 0 else min(size, left))
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
+        if whence == os.SEEK_END:
+            return super().seek(self._size_bytes + offset)
+        return super().seek(offset, whence)
+
+
 def fingerprint(name: str, rules: Rules = Rules.CURRENT) -> str:
     """See :meth:`InputFile.fingerprint`."""
     return InputFile(name).fingerprint(rules)
@@ -112,6 +149,11 @@ def fingerprint(name: str, rules: Rules = Rules.CURRENT) -> str:
 def tagged_fingerprint(size: int, tag: str) -> str:
     """The fingerprint of an object with this entity tag."""
     return f"{size} tag {tag}"
+
+
+def is_of_prefix(planned: str) -> bool:
+    """Whether a fingerprint is that of the start of a file that may grow."""
+    return _PREFIX in planned
 
 
 def without_scan(planned: str) -> str:
@@ -127,7 +169,7 @@ def planned_size(split: Split) -> int:
 def check_unchanged(split: Split) -> None:
     """Raise :class:`~laminar.errors.InputError` if the file has changed since planning."""
     with _still_there(split):
-        InputFile(split.source).check(split)
+        InputFile(split.source, prefix_bytes=_planned_prefix(split)).check(split)
 
 
 def confirm_reads(splits: Iterable[Split]) -> None:
@@ -169,6 +211,10 @@ def modified_ns(name: str) -> int | None:
     info = on_filesystem(name, lambda files, path: files.get_file_info(path))
     time_ns: int | None = info.mtime_ns
     return time_ns
+
+
+def _planned_prefix(split: Split) -> int | None:
+    return planned_size(split) if is_of_prefix(split.fingerprint) else None
 
 
 def _planned_version(split: Split) -> Version | None:

@@ -30,9 +30,7 @@ def judged_by_transaction(
                 is_separate = ends.at(snapshots[min(other, other - step)])
                 name = f"snapshot {snapshots[other].snapshot_id}"
                 if is_separate is None and step == 1:
-                    judged[other] = judged[other]._replace(
-                        warning=_repetition_warning(name, commit.change)
-                    )
+                    judged[other] = judged[other]._replace(doubt=_doubt(name, commit.change))
                 if is_separate is not False:
                     break
                 change = f"{name} of the transaction of {commit.change}"
@@ -41,11 +39,10 @@ def judged_by_transaction(
     return judged
 
 
-def _repetition_warning(appending: str, change: str) -> str:
+def _doubt(appending: str, change: str) -> str:
     return (
-        f"the rows of {appending} are emitted, but repeat earlier rows if it was committed "
-        f"together with {change}. The metadata files that would tell are gone: raise the table's "
-        "write.metadata.previous-versions-max"
+        f"{appending} may have been committed together with {change} (the metadata files that "
+        "would tell are gone: raise the table's write.metadata.previous-versions-max)"
     )
 
 

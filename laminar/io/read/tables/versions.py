@@ -39,7 +39,7 @@ class Commit(NamedTuple):
     """The files with new rows, always in the same order. A compaction has none."""
     change: str = ""
     """Names the commit if it updates or deletes rows."""
-    warning: str = ""
+    doubt: str = ""
     """Set if the commit counts as an append, but may be part of a change."""
     restore: str = ""
     """Names the commit if it only brings back rows that an earlier commit removed."""

@@ -74,16 +74,17 @@ class TextFile:
 
     def open(self, encoding: str = "utf-8") -> Any:
         """A decompressed UTF-8 stream without a byte order mark."""
-        with self._stream() as stream:
+        with self.decompressed() as stream:
             mark = stream.read(len(codecs.BOM_UTF8))
-        stream = self._stream()
+        stream = self.decompressed()
         if mark == codecs.BOM_UTF8:
             stream.read(len(mark))
             return stream
         encoding = "utf-16" if mark.startswith(UTF16_MARKS) else codecs.lookup(encoding).name
         return pa.transcoding_input_stream(stream, encoding, "utf-8")
 
-    def _stream(self) -> Any:
+    def decompressed(self) -> Any:
+        """The bytes in the file's own encoding, as a ``pyarrow.NativeFile``."""
         if self.compression is None:
             return self.raw()
         # A codec reads little at a time, and each read of a remote file is a request.
