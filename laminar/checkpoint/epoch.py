@@ -116,7 +116,6 @@ class JobEpoch:
             f"{self._generation.job}/{name}", partitioner, inputs=sources, epoch=self.number
         )
         receives = self._node.id in partitioner.nodes
-        self._participant.trailing.consumes_all_exchanges &= receives
         return JobExchange(
             self._participant,
             exchange,
@@ -173,7 +172,7 @@ class Sink:
         identifies the transaction to commit once the checkpoint completes.
 
         Call it at every barrier. The job fails with :class:`~laminar.errors.ConfigError` if the
-        exchange that delivered ``message`` delivers rows after its last barrier.
+        exchange that delivered ``message`` delivers a watermark after its last barrier.
         """
         self._participant.trailing.prepared(message.channel, self.name)
         self._participant.prepare(message.barrier.checkpoint_id, self.name, function)

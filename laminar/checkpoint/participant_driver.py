@@ -231,9 +231,9 @@ class ParticipantDriver:
     async def finish(self) -> None:
         """Wait for all pending writes and commits, then mark this node as done.
 
-        Raises :class:`~laminar.errors.ConfigError` if a sink has rows that no barrier followed.
+        Raises :class:`~laminar.errors.ConfigError` if rows have followed the last barrier.
         """
-        self.trailing.check(self.sinks)
+        self.trailing.check()
         self._used = True
         while not self._part.settled:
             await self._updated.wait()

@@ -9,16 +9,7 @@ import anyio
 import pyarrow as pa
 import pytest
 
-from laminar import (
-    Barrier,
-    BroadcastPartitioner,
-    ChannelEndedError,
-    ConfigError,
-    Data,
-    SinglePartitioner,
-    Watermark,
-)
-from laminar.checkpoint import trailing_rows
+from laminar import Barrier, ChannelEndedError, ConfigError, Data, SinglePartitioner, Watermark
 from laminar.checkpoint.history import is_finished
 from laminar.checkpoint.log import StoreLog
 from tests.checkpoint.virtual_cluster import CONFIG, NAMES, scenario
@@ -124,70 +115,36 @@ async def test_a_sink_that_would_lose_trailing_rows_fails_every_run(cluster):
     for _ in range(2):
         error = await run_alone(cluster, two_stages(send_after_loop, writer([])))
         assert isinstance(error, ConfigError)
-        assert "the sink 'out' would lose 1 rows" in str(error)
+        assert "would lose 1 rows" in str(error)
         assert not is_finished(StoreLog(cluster.store, "sums"))
 
 
 @scenario
-async def test_trailing_rows_fail_a_job_whose_sink_has_skipped_every_barrier(cluster):
-    error = await run_alone(cluster, two_stages(send_after_loop, writer([], skips_empty=True)))
-    assert isinstance(error, ConfigError)
-    assert "the sink 'out' has prepared nothing, and would lose 1 rows" in str(error)
+async def test_trailing_rows_fail_any_consumer_until_they_are_sent_in_time(cluster):
+    writers = writer([], skips_empty=True), writer([], prepares_after_loop=True)
+    for consumer in (collector([]), *writers):
+        error = await run_alone(cluster, two_stages(send_after_loop, consumer))
+        assert isinstance(error, ConfigError)
+        assert "would lose 1 rows" in str(error)
+    committed = []
+    assert await run_alone(cluster, two_stages(send_at_last_barrier, writer(committed))) is None
+    assert sum(committed) == 1
 
 
 @scenario
-async def test_a_consumer_without_a_sink_gets_trailing_rows(cluster):
-    received = []
-    with patch.object(trailing_rows._log, "warning") as warning:
-        assert await run_alone(cluster, two_stages(send_after_loop, collector(received))) is None
-    assert count_rows(received) == 1
-    warning.assert_not_called()
-
-
-@scenario
-async def test_trailing_rows_beside_the_sink_of_another_stage_cause_only_a_warning(cluster):
-    received, committed = [], []
-
-    async def work(epoch):
-        sink = epoch.sink("out", committed.extend)
-
-        async def first(rows, results):
-            async for _, message in rows:
-                if isinstance(message, Barrier):
-                    sink.prepare(message, lambda: "prepared")
-                    await results.barrier(message)
-            await results.send(ROW)
-            await results.end()
-
-        await two_stages(first, collector(received))(epoch)
-
-    with patch.object(trailing_rows._log, "warning") as warning:
-        assert await run_alone(cluster, work) is None
-    assert (count_rows(received), set(committed)) == (1, {"prepared"})
-    warning.assert_called_once()
-
-
-@scenario
-async def test_a_watermark_after_the_last_barrier_of_a_sink_causes_a_warning(cluster):
-    async def first(rows, results):
+async def test_a_watermark_after_the_last_barrier_of_a_sink_fails_the_job(cluster):
+    async def first(rows, results, *, is_in_time):
         async for _, message in rows:
             if isinstance(message, Barrier):
+                if message.is_last and is_in_time:
+                    await results.watermark(2**63 - 1)
                 await results.barrier(message)
         await results.watermark(2**63 - 1)
         await results.end()
 
-    with patch.object(trailing_rows._log, "warning") as warning:
-        await cluster.run_all(dict.fromkeys(NAMES, two_stages(first, writer([]))))
-    assert warning.call_count == len(NAMES)
-    assert "a watermark followed the last barrier" in warning.call_args.args[0]
-
-
-@scenario
-async def test_a_sink_may_prepare_trailing_rows_after_its_loop(cluster):
-    committed = []
-    work = two_stages(send_after_loop, writer(committed, prepares_after_loop=True))
-    assert await run_alone(cluster, work) is None
-    assert sum(committed) == 1
+    error = await run_alone(cluster, two_stages(partial(first, is_in_time=False), writer([])))
+    assert "a watermark followed the last barrier" in str(error)
+    assert await run_alone(cluster, two_stages(partial(first, is_in_time=True), writer([]))) is None
 
 
 @scenario
@@ -257,34 +214,6 @@ async def test_a_high_watermark_releases_the_local_stage_of_a_source_without_a_s
 
 
 @scenario
-async def test_trailing_rows_do_not_fail_a_node_whose_sink_has_its_rows_elsewhere(cluster):
-    committed, received = [], []
-
-    async def work(epoch):
-        async with (
-            epoch.exchange("gathered", SinglePartitioner("a"), inputs=NAMES) as rows,
-            epoch.exchange(
-                "totals", BroadcastPartitioner(NAMES), forwards=True, inputs=["a"]
-            ) as totals,
-            anyio.create_task_group() as tasks,
-        ):
-            sink = epoch.sink("out", committed.extend)
-            tasks.start_soon(read, epoch, rows)
-            tasks.start_soon(collect, totals, received)
-            if epoch.node == "a":
-                async for _, message in rows:
-                    if isinstance(message, Barrier):
-                        sink.prepare(message, lambda: "prepared")
-                        await totals.barrier(message)
-                await totals.send(ROW)
-                await totals.end()
-
-    await cluster.run_all(dict.fromkeys(NAMES, work))
-    assert list(cluster.raised.values()) == [None] * len(NAMES)
-    assert (count_rows(received), set(committed)) == (len(NAMES), {"prepared"})
-
-
-@scenario
 async def test_a_loop_that_ends_at_the_last_barrier_fails_the_job(cluster):
     async def consume(results):
         async for _, message in results:
@@ -344,7 +273,8 @@ async def test_rows_follow_a_barrier_whose_forwarding_was_cancelled(cluster):
                 await results.send(ROW)
 
     received = []
-    assert await run_alone(cluster, two_stages(first, collector(received))) is None
+    error = await run_alone(cluster, two_stages(first, collector(received)))
+    assert "would lose 1 rows that followed the last barrier" in str(error)
     kinds = [type(message) for message in received if isinstance(message, Barrier | Data)]
     assert kinds == [Barrier, Data]
 

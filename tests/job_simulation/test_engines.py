@@ -13,8 +13,8 @@ from tests.simulation.test_planted_bugs import plant
 BUGS = {
     "trailing rows are lost": (
         TrailingRows.check,
-        "if channel in self._sink_by_channel:",
-        "if False:",
+        "in self._rows.items():",
+        "in ():",
     ),
     "a finished source holds the watermark": (
         Source.__aexit__,
