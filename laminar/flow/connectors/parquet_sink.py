@@ -174,7 +174,7 @@ class ParquetFolder:
         unused = [name for name in hidden - kept - {MARKS} if epoch_of(name) < epoch]
         marks = read_marks(store)
         if not self.writing.table:  # a table's log shows what it lacks
-            self._warn_of_unpublished(unused, restored, marks)
+            self._check_published(unused, restored, marks)
         if self.types or self.writing.table:  # the next run compares the latest with its store
             latest = last_marked(marks).id
             marks = [mark for mark in marks if mark.commit < latest]
@@ -229,7 +229,7 @@ class ParquetFolder:
             run.writes.append(self.errors()(adopt))
         return replace(self, types=types)
 
-    def _warn_of_unpublished(
+    def _check_published(
         self, unused: Sequence[str], restored: Sequence[Prepared], marks: Sequence[Mark]
     ) -> None:
         """A backup may have a commit's mark, but predate the renames that follow it."""
@@ -239,11 +239,11 @@ class ParquetFolder:
             # The writer may have merged these for a checkpoint that never completed.
             overdue.difference_update(map(_merged_name, transaction.pending))
         if overdue:
-            _log.warning(
-                "%s: %s belongs to an earlier commit, but is still hidden: if the folder was "
-                "restored from a backup, it lacks the rows of that file",
-                self,
-                HIDDEN + min(overdue),
+            raise OutputError(
+                f"{self}: {HIDDEN}{min(overdue)} belongs to an earlier commit, but is still "
+                "hidden, as in a backup that was taken during that commit. Restore a later backup; "
+                f"or rename the file to {min(overdue)}.parquet, in its partition folder if any, "
+                "unless a published file has its rows; or else delete it"
             )
 
     def _warn_once(self, notes: Sequence[str]) -> None:

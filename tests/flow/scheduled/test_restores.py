@@ -273,15 +273,17 @@ def test_an_output_that_lacks_the_part_of_either_worker_is_refused(kind, request
     job.check("abcdefghi")
 
 
-def test_a_backup_from_between_a_mark_and_its_renames_is_reported(request, caplog):
+def test_a_backup_from_between_a_mark_and_its_renames_is_refused(request):
     job = Loader("parquet", request)
     for _ in range(2):  # the second run only finds the file touched
         job.run("a")
-    assert "still hidden" not in "".join([*job.notes, caplog.text])
     [file] = Path("out").glob("*.parquet")
     file.rename(f"out/.flow-{file.stem}")
-    job.run("b")
-    assert f"{file.stem} belongs to an earlier commit" in "".join([*job.notes, caplog.text])
+    with pytest.raises(JobError, match=f"rename the file to {file.name}"):
+        job.run("b")
+    Path(f"out/.flow-{file.stem}").rename(file)
+    job.run()
+    job.check("ab")
 
 
 def test_a_topic_that_lacks_the_part_of_either_worker_is_refused(request, monkeypatch):
