@@ -140,6 +140,7 @@ def test_each_row_of_rotating_logs_is_committed_once(seed, is_scheduled, monkeyp
                 compress(log.rotated.pop(0))
             if is_scheduled or random.random() < 0.2:
                 job.crash(workers := random.randint(1, 3), available_now=is_scheduled)
+                job.step(1, workers=0 if is_scheduled else None)
             for worker in random.sample(range(workers), random.randint(0, workers)):
                 job.step(random.choice([1, 2, None]), slice(worker, worker + 1))
             if not is_scheduled and action == "w":
@@ -181,6 +182,17 @@ def test_a_renamed_file_that_its_new_worker_never_listed_is_continued_or_named(i
     else:
         with pytest.raises(InputError, match=f"{rotated} was renamed from {current}"):
             job.catch_up()
+
+
+def test_a_log_that_is_copied_and_emptied_before_its_first_checkpoint_is_read_once():
+    current, job = name_for(0, "app"), Job(2)
+    append(current, "id\n1\n")
+    job.step()
+    append(current, "2\n")
+    shutil.copy(f"in/{current}", f"in/{name_for(1, f'{current}.', '')}")
+    Path("in", current).write_text("")
+    job.catch_up()
+    assert job.committed == [1, 2]
 
 
 @pytest.mark.slow

@@ -40,8 +40,8 @@ class Handover:
         if not ledger.is_shared:
             return False
         by_trace: dict[int, list[str]] = {}
-        for name, (trace, _) in ledger.unsettled.items():
-            by_trace.setdefault(trace, []).append(name)
+        for name, departure in ledger.unsettled.items():
+            by_trace.setdefault(departure.trace, []).append(name)
         for name in (file.name for file in files if file.name not in file.lane.begun):
             if name in before:
                 self._awaited[name] = before[name]
@@ -84,8 +84,8 @@ class Handover:
         """The names under which another worker may have read more of a file than is known."""
         ledger, watcher = self._ledger, self._watcher
         trace, related = watcher.trace(name), originals(name)
-        departed = [*by_trace.get(trace, ()), *filter(ledger.unsettled.__contains__, related)]
-        unrecorded = [other for other in departed if not self._is_recorded(other)]
+        unrecorded = [other for other in by_trace.get(trace, ()) if not self._is_recorded(other)]
+        unrecorded += filter(ledger.unsettled.__contains__, related)
         recorded = [*filter(ledger.records, related), *(it.name for it in ledger.departed(trace))]
         if all(ledger.is_settled(other, watcher.clock_ns) for other in (*unrecorded, *recorded)):
             return []
@@ -103,6 +103,5 @@ class Handover:
 
     def _is_recorded(self, name: str) -> bool:
         """Whether the ledger has a record of the very file that has left ``name``."""
-        trace, _ = self._ledger.unsettled[name]
-        versions = (record.version for record in self._ledger.records(name))
-        return any(trace == (inode_of(version) or version[0]) for version in versions)
+        modified_ns = self._ledger.unsettled[name].modified_ns
+        return any(record.version[1] == modified_ns for record in self._ledger.records(name))

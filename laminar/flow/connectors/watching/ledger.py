@@ -34,6 +34,8 @@ from laminar.state.snapshot import Json
 
 NAMES_PER_KEY_MAX: Final = 16
 """File systems reuse inodes, so only the latest names are kept."""
+UNCOMPRESSED: Final = "uncompressed"
+"""The key of files that may return compressed, and with more rows: nothing else selects those."""
 REFRESH_INTERVAL_S: Final = 1.0
 
 
@@ -44,6 +46,14 @@ class Record(NamedTuple):
     version: Json
     is_latest: bool
     """Whether no other content has been read under the name since."""
+
+
+class Departure(NamedTuple):
+    """A file that has left its name, as it was listed before, and the clock when it was gone."""
+
+    trace: int
+    modified_ns: int
+    clock_ns: int
 
 
 class Ledger:
@@ -67,10 +77,8 @@ class Ledger:
         """By lane, the clock of its worker's listing in the last checkpoint."""
         self._departed: dict[Hashable, list[str]] | None = None
         """By inode and by content, the names whose files have changed or left."""
-        self.has_uncompressed = False
-        """Whether any of those names is that of an uncompressed file."""
-        self.unsettled: dict[str, tuple[int, int]] = {}
-        """The trace and the clock of departures that a checkpoint of their lane may yet show."""
+        self.unsettled: dict[str, Departure] = {}
+        """The files that have left since the checkpointed listing of their lane."""
         self.forgotten_ns = 0
         """The latest modification time of any file that a lane has forgotten."""
         self._refresh_at = 0.0
@@ -88,7 +96,7 @@ class Ledger:
         """The records with this inode or content hash whose files have changed or left."""
         names = (self._departed or {}).get(key, ())
         records = (record for name in names for record in self.records(name))
-        return [record for record in records if key in _keys(record.version)]
+        return [record for record in records if key in _keys(record.name, record.version)]
 
     def begun_without_version(self) -> list[tuple[str, Json]]:
         """The entries of ``Lane.begun`` that releases up to 0.7 have left at the start."""
@@ -116,18 +124,18 @@ class Ledger:
             self.forgotten_ns = max(lane.forgotten_ns for lane in lanes)
             self._index_departed(entry for lane in lanes for entry in lane.done.items())
             self._index_departed(entry for lane in lanes for entry in lane.begun_versions())
-        for name, trace in self._watcher.departed.items():
+        for name, listed in self._watcher.departed.items():
             for record in self.records(name):
                 self._index(name, record.version)
-            self.unsettled[name] = trace, self._watcher.clock_ns
+            self.unsettled[name] = Departure(*listed, self._watcher.clock_ns)
         is_needed = self.is_shared and (needs_checkpoint or self.unsettled)
         if is_needed and time.monotonic() >= self._refresh_at:
             self._refresh()
             self._refresh_at = time.monotonic() + REFRESH_INTERVAL_S
         self.unsettled = {
-            name: (trace, clock_ns)
-            for name, (trace, clock_ns) in self.unsettled.items()
-            if not self.is_settled(name, clock_ns)
+            name: departure
+            for name, departure in self.unsettled.items()
+            if not self.is_settled(name, departure.clock_ns)
         }
 
     def rebuild(self) -> None:
@@ -149,8 +157,7 @@ class Ledger:
     def _index(self, name: str, version: Json) -> None:
         if self._departed is None:
             return
-        self.has_uncompressed |= not is_compressed(name)
-        for key in _keys(version):
+        for key in _keys(name, version):
             others = [other for other in self._departed.get(key, ()) if other != name]
             self._departed[key] = [*others, name][-NAMES_PER_KEY_MAX:]
 
@@ -215,5 +222,6 @@ def _split_of(position: Json) -> str | None:
     return next((segment.partition("-")[0] for segment in position.get("segments", ())), None)
 
 
-def _keys(version: Json) -> list[Hashable]:
-    return [version[-1], inode_of(version)] if inode_of(version) else [version[-1]]
+def _keys(name: str, version: Json) -> list[Hashable]:
+    keys = (version[-1], inode_of(version), None if is_compressed(name) else UNCOMPRESSED)
+    return [key for key in keys if key]

@@ -65,7 +65,7 @@ class RemoteWatcher(Watcher):
             if before.get(name) != stamp or name in self._young
         ]
         self.departed = {
-            name: stamp[0] for name, stamp in before.items() if self._stamps.get(name) != stamp
+            name: stamp for name, stamp in before.items() if self._stamps.get(name) != stamp
         }
         self.clock_ns = max((modified_ns for _, modified_ns in self._stamps.values()), default=0)
         self._young = {name for name in changed if self._is_too_young(name, self._stamps[name][1])}

@@ -13,7 +13,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from laminar.errors import InputError
 from laminar.flow.connectors.watching.contents import is_start_of, plain_hash, prefixes, starts_with
 from laminar.flow.connectors.watching.lanes import inode_of, missing_since, rows_of, sample_of
-from laminar.flow.connectors.watching.ledger import Ledger, Record
+from laminar.flow.connectors.watching.ledger import UNCOMPRESSED, Ledger, Record
 from laminar.flow.connectors.watching.names import is_compressed, originals, uncompressed, unrotated
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import keys_of
@@ -97,8 +97,9 @@ class Repeats:
     ) -> Iterator[Match]:
         ledger = self._ledger
         records = [*named, *ledger.departed(version[-1]), *ledger.departed(inode_of(version))]
-        if is_compressed(name) and ledger.has_uncompressed and not is_uri(self._root):
-            records += ledger.departed(plain_hash(self._place(name)))
+        if is_compressed(name) and not is_uri(self._root):
+            latest = ledger.departed(UNCOMPRESSED)
+            records += [*latest, *ledger.departed(plain_hash(self._place(name)))] if latest else []
         unique = {id(record.version): record for record in records if _has_rows(record)}
         for record, is_whole, is_cut in self._with_content(name, version, unique.values()):
             is_named = record.name in earlier_names
@@ -158,7 +159,7 @@ class Repeats:
         return f"has the content of {record.name}, which was read and is gone"
 
     def _is_elsewhere(self, record: Record, version: Json) -> bool:
-        """Whether the file of ``record`` has another name now, and so is not that of ``version``."""
+        """Whether the file of ``record`` has another name now, so ``version`` is another."""
         if inode_of(record.version) in (0, inode_of(version)):
             return False
         names = self._watcher.names_of(inode_of(record.version))

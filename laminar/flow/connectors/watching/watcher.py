@@ -54,8 +54,8 @@ class Watcher(ABC):
     """The input files of a folder or a prefix, by their relative names. Methods block."""
 
     def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
-        self.departed: dict[str, int] = {}
-        """The former :meth:`trace` of the files that the last poll found to be gone or replaced."""
+        self.departed: dict[str, tuple[int, int]] = {}
+        """The former :meth:`trace` and time of files that the last poll found gone or replaced."""
         self.clock_ns = 0
         """The latest change that the last poll has seen, by the clock of the storage."""
         self._wanted = wanted
@@ -283,9 +283,9 @@ class FolderWatcher(Watcher):
                 if stamp and self._is_too_young(path, stamp[0]):
                     self._young.add(path)
                     continue
-                if stamp is None:
+                if stamp is None or stamp[1] < (self._stamps[path] or stamp)[1]:  # or truncated
                     self._note_departure(path)
-                elif stamp != self._stamps[path] and not self._is_alias(path, resolved):
+                if stamp and stamp != self._stamps[path] and not self._is_alias(path, resolved):
                     name = path.removeprefix(self._root)
                     changed.append((stamp[0], natural_key(name), name))
                 self._stamps[path] = stamp or None
@@ -352,7 +352,7 @@ class FolderWatcher(Watcher):
 
     def _note_departure(self, path: str) -> None:
         if known := self._stamps.get(path):
-            self.departed[path.removeprefix(self._root)] = known[2]
+            self.departed[path.removeprefix(self._root)] = known[2], known[0]
 
     def _resolved(self, path: str) -> str:
         """``path`` without the links below the root."""
