@@ -18,7 +18,7 @@ import pytest
 from laminar import CsvOptions, flow
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.source_context import Outputs
-from laminar.flow.connectors.watching import file_filter, lanes
+from laminar.flow.connectors.watching import file_filter, lanes, row_samples
 from laminar.flow.connectors.watching import source as watching
 from tests.flow.interrupting import output
 from tests.inputs import tables
@@ -42,7 +42,7 @@ def clock(tmp_path, monkeypatch):
 
 def refused(stream, match, remedy, **options):
     """The rows after the error ``match``, once ``on_repeat`` is set to ``remedy``."""
-    with pytest.raises(InputError, match=f'{match}.* may repeat: .*on_repeat="{remedy}"'):
+    with pytest.raises(InputError, match=f'{match}.* may repeat.*on_repeat="{remedy}"'):
         stream.poll()
     stream.restart(2, flow.folder("in", on_repeat=remedy, **options))
     return stream.ids()
@@ -194,6 +194,21 @@ def test_an_edit_is_noticed_although_other_files_have_added_a_column():
     assert stream.ids() == [3]
     write_ids("a.csv", [2, 4])
     assert refused(stream, "a.csv has rows that were read", "skip") == []
+
+
+def test_rows_of_any_type_are_recognised_by_their_sample():
+    kinds = [pa.string_view(), pa.binary(), pa.binary(1), pa.dictionary(pa.int8(), pa.string())]
+    columns = [pa.array(["a", "b"]).cast(kind) for kind in kinds]
+    kinds = [pa.float16(), pa.decimal128(20, 1), pa.duration("s"), pa.timestamp("ns", "Asia/Tokyo")]
+    columns += [pa.array([1, 2]).cast(kind) for kind in kinds]
+    columns.append(pa.array([b"\xff", b"\xfe"]))
+    ignored = [pa.array([[1], [2]]), pa.nulls(2), pa.array([b"\xff" * 16] * 2, pa.uuid())]
+    for column in columns:
+        rows = pa.record_batch([column, *ignored], names=list("abcd"))
+        first = pa.concat_batches([rows[:1]] * 20)
+        sample = row_samples.sample_of_rows(first, first)
+        assert row_samples.has_sampled_row([rows], sample), column.type
+        assert not row_samples.has_sampled_row([rows[1:]], sample), column.type
 
 
 def test_any_change_to_a_file_of_an_earlier_release_is_refused():
@@ -780,6 +795,13 @@ def test_a_table_that_several_workers_would_read_in_any_order_is_refused():
         stream.poll()
     stream.restart(1)
     assert stream.ids() == [1]
+
+
+@pytest.mark.parametrize("log", ["_spark_metadata", ".hoodie"])
+def test_files_beside_an_unsupported_commit_log_need_an_option(log):
+    Path("in", log).mkdir()
+    put("a.parquet", {"id": 1})
+    assert refused(Stream(flow.folder("in"), "state"), f"commit log {log}", "read") == [1]
 
 
 def test_a_job_that_may_read_its_own_rows_needs_an_option():

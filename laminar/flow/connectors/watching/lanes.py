@@ -178,10 +178,15 @@ class Lane:
 
     def versions(self, name: str) -> list[Json]:
         """The versions that were read under a name, newest first."""
-        if not any(name in entries or name + REPLACED in entries for entries in self.done.maps):
-            return []
-        names = (name + REPLACED * age for age in range(REPLACED_VERSIONS_MAX + 1))
-        return [*filter(None, map(self.done.get, names))]
+        found = []
+        for age in range(REPLACED_VERSIONS_MAX + 1):
+            key = name + REPLACED * age
+            version = next((entries[key] for entries in self.done.maps if key in entries), None)
+            if version:
+                found.append(version)
+            elif age:
+                break
+        return found
 
     def review_files(self, watcher: Watcher, now_s: int) -> set[str]:
         """Record which files are missing. Returns those to :meth:`forget`."""

@@ -6,8 +6,7 @@ import os
 import re
 from typing import Final
 
-from laminar.io.hive import keys_of
-from laminar.io.read.sources import COMPRESSED, format_of
+from laminar.io.read.sources import COMPRESSED
 
 _ROTATION: Final = re.compile(
     r"(\.(?:csv|tsv|jsonl|ndjson))[.-]\d[\d_.-]*?(\.[a-z]\w*)?$", re.IGNORECASE
@@ -39,11 +38,12 @@ def originals(name: str) -> list[str]:
     plain = uncompressed(base)
     extension = os.path.splitext(unrotated(plain))[1]
     stems = (plain[: separator.start()] for separator in _SEPARATOR.finditer(plain))
-    bases = dict.fromkeys([base, plain, *(s if format_of(s) else s + extension for s in stems)])
+    extended = (stem if stem.endswith(extension) else stem + extension for stem in stems)
+    bases = dict.fromkeys([base, plain, *extended])
     # A folder may have been added anywhere, or several in front.
     places = [folders[start:] for start in range(len(folders) + 1)]
     places += [folders[:gap] + folders[gap + 1 :] for gap in range(1, len(folders))]
     prefixes = dict.fromkeys("".join(f"{folder}/" for folder in place) for place in places)
-    keys = keys_of(name)
-    names = (prefix + it for prefix in prefixes if keys_of(prefix + base) == keys for it in bases)
+    keys = name.count("=") - base.count("=")
+    names = (prefix + it for prefix in prefixes if prefix.count("=") == keys for it in bases)
     return [original for original in names if original != name]

@@ -79,7 +79,7 @@ class Repeats:
             return Verdict(matches)
         suspects = [record for record in own[:1] if not self._is_elsewhere(record, version)]
         suspects += filter(self._ledger.has_departed, related)
-        if not is_compressed(name):
+        if not is_compressed(name) and self._watcher.format_of(name) in ("csv", "json"):
             suspects += (
                 record for end in COMPRESSED for record in self._ledger.records(name + end)
             )
@@ -118,7 +118,7 @@ class Repeats:
         yield from (
             (record, True, False) for record in records if record.version[-1] == version[-1]
         )
-        if self._watcher.format_of(name) not in ("csv", "json"):
+        if not records or self._watcher.format_of(name) not in ("csv", "json"):
             return
         for decompresses in (False, True):
             shorter = {

@@ -1,25 +1,29 @@
 """A few rows of each file are remembered by their hashes, to notice when they come again. Pure.
 
-The hashes are stored, and are those of :mod:`laminar.partition.hashing`, which never change.
+A row is hashed as the text of its first columns. That costs little for the few rows of a sample,
+which every file needs. All rows are hashed only if a file replaces one that was read.
 """
 
 from __future__ import annotations
 
-import zlib
+import struct
 from collections.abc import Iterable
-from functools import lru_cache
-from typing import Final
+from functools import cache, lru_cache
+from typing import Any, Final
 
-import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
+import xxhash
 
-from laminar.errors import UnsupportedKeyError
-from laminar.partition.hashing import Hashes, check_key_type, hash_array, mix64
+from laminar.io.nested import is_bytes
 
 ROWS: Final = 8
 COLUMNS_MAX: Final = 16
 DIGITS: Final = 12
 """The hexadecimal digits of one row's hash."""
+
+_SEPARATOR: Final = b"\x1f"
+_JOIN: Final = pc.JoinOptions("replace", "")
 
 
 def sample_of_rows(first: pa.RecordBatch, last: pa.RecordBatch) -> str:
@@ -32,34 +36,55 @@ def sample_of_rows(first: pa.RecordBatch, last: pa.RecordBatch) -> str:
             starts = [(len(batch) - 1) * number // (count - 1) for number in range(count)]
             # Unlike take(), slices work for every type.
             rows = pa.concat_batches([batch.slice(start, 1) for start in starts])
-        sample += "".join(f"{value:0{DIGITS}x}" for value in _hashes(rows).tolist())
+        sample += "".join(_hashes(rows))
     return sample
 
 
 def has_sampled_row(batches: Iterable[pa.RecordBatch], sample: str) -> bool:
     """Whether any row of ``batches`` is in ``sample``."""
-    starts = range(0, len(sample), DIGITS)
-    known = np.array([int(sample[start : start + DIGITS], 16) for start in starts], np.uint64)
-    return any(np.isin(_hashes(batch), known).any() for batch in batches)
+    known = {sample[start : start + DIGITS] for start in range(0, len(sample), DIGITS)}
+    return any(not known.isdisjoint(_hashes(batch)) for batch in batches)
 
 
-def _hashes(batch: pa.RecordBatch) -> Hashes:
-    """Nulls count for nothing, because a column that other files add is null in this one."""
-    total = np.zeros(len(batch), np.uint64)
-    for position, name in enumerate(batch.schema.names[:COLUMNS_MAX]):
-        column = batch.column(position)
-        if column.null_count < len(batch) and _is_hashable(column.type):
-            hashes = hash_array(column) * np.uint64(2 * zlib.crc32(name.encode()) + 1)
-            if column.null_count:
-                hashes[column.is_null().to_numpy(zero_copy_only=False)] = 0
-            total += hashes
-    return mix64(total) >> np.uint64(64 - 4 * DIGITS)
+def _hashes(batch: pa.RecordBatch) -> list[str]:
+    """Trailing nulls count for nothing, because a column that other files add is null here."""
+    columns = map(batch.column, range(min(COLUMNS_MAX, batch.num_columns)))
+    texts = [text for text in map(_as_text, columns) if text is not None]
+    rows: list[Any] = [b""] * len(batch)
+    if texts:
+        joined: Any = pc.call_function("binary_join_element_wise", [*texts, _separator()], _JOIN)
+        rows = joined.to_pylist()
+    return [xxhash.xxh3_64_hexdigest(row.rstrip(_SEPARATOR))[:DIGITS] for row in rows]
+
+
+@cache
+def _separator() -> Any:
+    """``pa.scalar`` would import pandas."""
+    offsets, data = pa.py_buffer(struct.pack("=qq", 0, len(_SEPARATOR))), pa.py_buffer(_SEPARATOR)
+    buffers: list[Any] = [None, offsets, data]
+    return pa.Array.from_buffers(pa.large_binary(), 1, buffers)[0]
+
+
+def _as_text(column: Any) -> Any:
+    """None for a nested type, or another that has no text."""
+    if isinstance(column, pa.ExtensionArray):
+        column = column.storage
+    if pa.types.is_dictionary(column.type):
+        column = column.dictionary_decode()
+    if (conversions := _conversions(column.type)) is None:
+        return None
+    for options in conversions:
+        column = pc.call_function("cast", [column], options)
+    return column.view(pa.large_binary())
 
 
 @lru_cache(maxsize=256)
-def _is_hashable(kind: pa.DataType) -> bool:
+def _conversions(kind: Any) -> tuple[pc.CastOptions, ...] | None:
+    steps: list[Any] = [pa.large_binary() if is_bytes(kind) else pa.large_string()]
+    if pa.types.is_timestamp(kind):  # its text would need the time zone database
+        steps.insert(0, pa.int64())
     try:
-        check_key_type(kind)
-    except UnsupportedKeyError:
-        return False
-    return True
+        pa.nulls(0, kind).cast(steps[0])
+    except pa.ArrowException:
+        return None
+    return None if kind.num_fields else tuple(map(pc.CastOptions.unsafe, steps))

@@ -190,6 +190,17 @@ class Folder(WatchedSource):
         kind = RemoteWatcher if self.is_remote else FolderWatcher
         return kind(self.path, self.options.format, self.wanted)
 
+    def report_notes(self, watcher: Watcher) -> None:
+        """Log what a listing has skipped. Raises :class:`~laminar.errors.InputError`."""
+        if watcher.unread_logs and self.on_repeat != "read":
+            raise InputError(
+                f"{self.display} has the commit log {min(watcher.unread_logs)}, which Laminar does "
+                "not read, so uncommitted or replaced files may repeat rows: pass "
+                'on_repeat="read" to flow.folder to read all files'
+            )
+        for note in watcher.take_notes():
+            _log.warning("%s: %s", self.display, note)
+
     def _check_exists(self, *, is_first_run: bool) -> None:
         if self.path.startswith("iceberg:"):
             open_version("Iceberg", self.path)
@@ -210,8 +221,7 @@ class Folder(WatchedSource):
     def _available(self) -> Available:
         watcher = self.watcher()
         names = watcher.poll()
-        for note in watcher.take_notes():
-            _log.warning("%s: %s", self.display, note)
+        self.report_notes(watcher)
         latest = {key: latest_version(self.path, key) for key in watcher.tables}
         versions = {key: version for key, version in latest.items() if version is not None}
         return Available(watcher, names, versions, {})
@@ -370,8 +380,7 @@ class _Reading:
             pause_s = PAUSE_PER_LISTING * (time.monotonic() - began)
             self._due_at = began + max(REMOTE_POLL_INTERVAL_S, min(PAUSE_S_MAX, pause_s))
         if "0" in self._lanes:
-            for note in self._watcher.take_notes():
-                _log.warning("%s: %s", self._folder.display, note)
+            self._folder.report_notes(self._watcher)
         return self._with_earlier(changed), self._watcher.tables
 
     def _with_earlier(self, changed: list[str]) -> list[str]:

@@ -130,6 +130,11 @@ class Watcher(ABC):
         """The names under which the last poll has seen a local file."""
         return []
 
+    @property
+    def unread_logs(self) -> set[str]:
+        """The commit logs of unsupported formats that :meth:`take_notes` has yet to report."""
+        return self._skipped.commit_logs
+
     def take_notes(self) -> tuple[str, ...]:
         """The notes that a shuffle has on files that it skips, once for each kind of file."""
         skipped, self._skipped = self._skipped, Kinds(self._format)
