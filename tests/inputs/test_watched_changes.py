@@ -805,7 +805,8 @@ def test_files_beside_an_unsupported_commit_log_need_an_option(log):
 
 
 def test_a_job_that_may_read_its_own_rows_needs_an_option():
-    outputs = Outputs(places=(os.path.abspath("in"),), is_filtered=True)
+    places = (os.path.abspath("in"),)
+    outputs = Outputs(places=places, plain_folders=places, is_filtered=True)
     with pytest.raises(ConfigError, match="may read the rows that it writes"):
         Stream(flow.folder("in"), "state", outputs=outputs)
     put("a.csv", {"id": 1})

@@ -50,7 +50,8 @@ def prefixes(location: str, versions: Iterable[Json], *, decompresses: bool) -> 
     wanted = sorted(versions, key=lambda version: version[0])
     is_md5 = any(_MD5.fullmatch(version[-1]) for version in wanted)
     digest = hashlib.md5(usedforsecurity=False) if is_md5 else hashlib.sha256()
-    found, hashed_bytes, rest, last = [], 0, b"", b""
+    found: list[Prefix] = []
+    hashed_bytes, rest, last = 0, b"", b""
     # A file that is gone or truncated starts with nothing more; reading its rows reports that.
     with suppress(OSError), closing(blocks(location, decompresses=decompresses)) as content:
         for version in wanted:

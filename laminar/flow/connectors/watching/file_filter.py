@@ -70,7 +70,8 @@ class FileFilter:
                 continue
             if not (is_partition or (watched == place and outputs.is_filtered)):
                 raise ConfigError(f"{problem}, or inside it: write to another folder or table")
-            if not may_cycle and self.matches("000000-0-000000.parquet"):
+            is_plain = place in map(_as_prefix, outputs.plain_folders)  # no pattern hides a table
+            if not may_cycle and (not is_plain or self.matches("000000-0-000000.parquet")):
                 raise ConfigError(
                     f"{problem}, so the job may read the rows that it writes: write to another "
                     'folder or table, or pass on_repeat="read" to flow.folder to read them'

@@ -66,7 +66,7 @@ class Repeats:
         if self._is_second_link(name, version):
             return Verdict(waits=True)
         earlier_names = originals(name)
-        own = self._ledger.records(name)
+        own = [*filter(_has_rows, self._ledger.records(name))]
         related = [record for other in earlier_names for record in self._ledger.records(other)]
         found = self._matches(name, version, [*own, *related], earlier_names)
         matches = tuple(sorted(found, key=_coverage, reverse=True))

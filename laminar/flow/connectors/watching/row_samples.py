@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import xxhash
 
+from laminar.arrow.unifying import concat
 from laminar.io.nested import is_bytes
 
 ROWS: Final = 8
@@ -35,7 +36,7 @@ def sample_of_rows(first: pa.RecordBatch, last: pa.RecordBatch) -> str:
         if len(batch) > count:
             starts = [(len(batch) - 1) * number // (count - 1) for number in range(count)]
             # Unlike take(), slices work for every type.
-            rows = pa.concat_batches([batch.slice(start, 1) for start in starts])
+            rows = concat([batch.slice(start, 1) for start in starts])
         sample += "".join(_hashes(rows))
     return sample
 
