@@ -20,7 +20,7 @@ from laminar import LaminarError, Node, NodeConfig, flow, read_shuffle, write_sh
 from laminar.batch.output import resume_checks
 from laminar.cluster.etcd.layout import Layout
 from laminar.compute.resume import identity
-from laminar.errors import ConfigError, InputError, OutputError
+from laminar.errors import ConfigError, OutputError, WorkerError
 from laminar.metadata.backup import decode_backup, restore
 from laminar.metadata.etcd_requests import MetadataLayout
 from laminar.node.settings import read_config
@@ -178,7 +178,7 @@ def test_delta_cursors_and_missing_files_are_remembered(tmp_path, commit):
     (tmp_path / "in/redelivered.parquet").touch()  # only a file that was missing is then new
     programs.append_to_table(tmp_path / "in/hidden", 5)
     programs.append_to_table(tmp_path / "in/followed", 6)
-    with pytest.raises(InputError, match=r"redelivered\.parquet is back"):
+    with pytest.raises(WorkerError, match=r"redelivered\.parquet is back"):
         programs.scheduled_run(tmp_path)
     programs.scheduled_run(tmp_path, on_repeat="read")
     assert output(tmp_path) == [(n,) for n in (0, 1, 1, 2, 3, 4, 5, 6)]

@@ -1,12 +1,10 @@
 """The model of a scheduled stream's output: how often each row may appear, and with which values.
 
 After a successful run, the output has each row that the input had at the run's start. A published
-row stays. A row repeats only if a warning has named its changed file, or if the store has forgotten
-the row and the user has allowed duplicates.
+row stays. A row repeats only if the store has forgotten it, and the user has allowed duplicates.
 """
 
 from collections import Counter
-from pathlib import PurePath
 
 from tests.histories.readers import describe
 from tests.histories.steps import Row, Violation
@@ -27,17 +25,11 @@ class StreamModel:
         self._ids_at_start = {}
         self._jobs = set()
         self._repeats_max = Counter()
-        self._unannounced = []
-        """The names and ids of changed files that no warning has named yet."""
         self._store_may_differ = self._may_repeat_unrecorded = False
 
     @property
     def ids(self):
         return set() if self.hidden == "input" else set().union(*self.files.values())
-
-    def file_changes(self, name):
-        self._unannounced.append((PurePath(name).name, self.files[name]))
-        self.recorded.difference_update(self.files[name])  # a backup from now on reads it again
 
     def store_is_replaced(self, recorded):
         self.recorded = set(recorded)
@@ -56,7 +48,6 @@ class StreamModel:
             self._repeats_max.update(self.ids - self.recorded)
 
     def end(self, run):
-        self._note_warnings()
         ids = self._ids_at_start.pop(run)
         if run.outcome == "succeeded":
             if self.hidden == "output":
@@ -72,15 +63,7 @@ class StreamModel:
             return True
         return bool(self.hidden) or (self._store_may_differ and not run.job.allow_duplicates)
 
-    def _note_warnings(self):
-        messages = "".join(run.messages for run in self._ids_at_start)
-        for name, ids in list(self._unannounced):
-            if name in messages:
-                self._unannounced.remove((name, ids))
-                self._repeats_max.update(ids)
-
     def check(self, readings):
-        self._note_warnings()
         if self.hidden != "output":
             for reading in readings:
                 self._check(reading)

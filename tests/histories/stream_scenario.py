@@ -34,12 +34,12 @@ class StreamScenario(Scenario):
         self._write(f"{self._folders['input']}/from-{ids[0]}.csv", ids)
 
     def grow_file(self, position):
-        name = self._file_to_change(position)
+        name = self._file_at(position)
         self._write(name, (*self.model.files[name], next(self._ids)))
 
     def move_file(self, position):
-        name = self._file_to_change(position)
-        moved = f"{self._folders['input']}/done-{next(self._moves)}/{PurePath(name).name}"
+        name, folder = self._file_at(position), self._folders["input"]
+        moved = f"{folder}/done-{next(self._moves)}/{PurePath(name).relative_to(folder)}"
         self.storage.move(name, moved)
         self.model.files[moved] = self.model.files.pop(name)
 
@@ -100,12 +100,6 @@ class StreamScenario(Scenario):
 
     def _file_at(self, position):
         return list(self.model.files)[position % len(self.model.files)]
-
-    def _file_to_change(self, position):
-        name = self._file_at(position)
-        self.model.file_changes(name)
-        self._recorded_in_backup.difference_update(self.model.files[name])
-        return name
 
     def _write(self, name, ids):
         rows = [Row(number, AMOUNT, 0) for number in ids]

@@ -114,9 +114,12 @@ def test_a_restored_store_loses_no_rows_of_a_delta_table(check):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    "target", [Target(), pytest.param(Target(in_bucket=True), marks=needs_minio)]
+)
 @pytest.mark.parametrize("change", ["grow_file", "move_file"])
-def test_a_changed_file_does_not_repeat_its_rows_in_silence(check, change):
-    check(History(Target(), [*LOAD_NEW_FILE, Change(change, 0), Start(StreamJob())]))
+def test_a_changed_file_does_not_repeat_its_rows(check, change, target):
+    check(History(target, [*LOAD_NEW_FILE, Change(change, 0), Start(StreamJob())]))
 
 
 @pytest.mark.parametrize("target", [pytest.param(Target(in_bucket=True), marks=needs_minio)])

@@ -221,6 +221,18 @@ def test_any_change_to_a_file_of_an_earlier_release_is_refused():
     assert refused(stream, "a.csv has changed since an earlier release", "read") == [22]
 
 
+def test_a_file_that_grew_and_was_copied_to_a_sibling_folder_is_left_to_the_user():
+    for folder in ("new", "done"):
+        Path("in", folder).mkdir()
+    stream = Stream(flow.folder("in"), "state")
+    write_ids("new/a.csv", [1])
+    assert stream.ids() == [1]
+    write_ids("done/a.csv", [1, 2])
+    os.utime("in/done/a.csv", (1, 1))
+    Path("in/new/a.csv").unlink()
+    assert refused(stream, "done/a.csv has the content of new/a.csv", "skip") == [2]
+
+
 def test_a_decompressed_copy_is_refused():
     stream = Stream(flow.folder("in"), "state")
     Path("in/a.csv.gz").write_bytes(gzip.compress(b"id\n1\n"))

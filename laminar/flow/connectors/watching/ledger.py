@@ -28,7 +28,7 @@ from laminar.flow.connectors.watching.lanes import (
     lane_of,
     restored_lanes,
 )
-from laminar.flow.connectors.watching.names import is_compressed
+from laminar.flow.connectors.watching.names import is_compressed, namesake
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.state.snapshot import Json
 
@@ -76,7 +76,7 @@ class Ledger:
         self._listed_ns: dict[str, int] = {}
         """By lane, the clock of its worker's listing in the last checkpoint."""
         self._departed: dict[Hashable, list[str]] | None = None
-        """By inode and by content, the names whose files have changed or left."""
+        """By what a moved file may keep, the names whose files have changed or left."""
         self.unsettled: dict[str, Departure] = {}
         """The files that have left since the checkpointed listing of their lane."""
         self.forgotten_ns = 0
@@ -93,7 +93,7 @@ class Ledger:
         return [Record(name, version, age == 0) for age, version in enumerate(versions)]
 
     def departed(self, key: Hashable) -> list[Record]:
-        """The records with this inode or content hash whose files have changed or left."""
+        """The records with this inode, content hash or namesake, of files that have left."""
         names = (self._departed or {}).get(key, ())
         records = (record for name in names for record in self.records(name))
         return [record for record in records if key in _keys(record.name, record.version)]
@@ -224,4 +224,4 @@ def _split_of(position: Json) -> str | None:
 
 def _keys(name: str, version: Json) -> list[Hashable]:
     keys = (version[-1], inode_of(version), None if is_compressed(name) else UNCOMPRESSED)
-    return [key for key in keys if key]
+    return [*filter(None, keys), namesake(name)]

@@ -29,6 +29,12 @@ def uncompressed(name: str) -> str:
     return os.path.splitext(name)[0] if is_compressed(name) else name
 
 
+def namesake(name: str) -> tuple[str, ...]:
+    """Equal for files of one name and partition in any folders."""
+    *folders, base = name.split("/")
+    return *(folder for folder in folders if "=" in folder), base
+
+
 def originals(name: str) -> list[str]:
     """The names that ``name`` extends: ``a.csv`` for ``a.csv.gz``, ``a-1.csv`` or ``old/a.csv``.
 

@@ -14,7 +14,13 @@ from laminar.errors import InputError
 from laminar.flow.connectors.watching.contents import is_start_of, plain_hash, prefixes, starts_with
 from laminar.flow.connectors.watching.lanes import inode_of, missing_since, rows_of, sample_of
 from laminar.flow.connectors.watching.ledger import UNCOMPRESSED, Ledger, Record
-from laminar.flow.connectors.watching.names import is_compressed, originals, uncompressed, unrotated
+from laminar.flow.connectors.watching.names import (
+    is_compressed,
+    namesake,
+    originals,
+    uncompressed,
+    unrotated,
+)
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import keys_of
 from laminar.io.location import below
@@ -96,7 +102,8 @@ class Repeats:
         self, name: str, version: Json, named: list[Record], earlier_names: Collection[str]
     ) -> Iterator[Match]:
         ledger = self._ledger
-        records = [*named, *ledger.departed(version[-1]), *ledger.departed(inode_of(version))]
+        keys = version[-1], inode_of(version), namesake(name)
+        records = [*named, *(record for key in keys for record in ledger.departed(key))]
         if is_compressed(name) and not is_uri(self._root):
             latest = ledger.departed(UNCOMPRESSED)
             records += [*latest, *ledger.departed(plain_hash(self._place(name)))] if latest else []
