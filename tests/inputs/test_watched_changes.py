@@ -769,7 +769,9 @@ def test_unread_delta_rows_have_the_latest_columns():
     commit_mapped(1, names, 1)
     commit_mapped(2, {"p": "b", "s": "a", "n": "new"}, 2)
     assert stream.poll().to_pylist() == [{"b": n, "a": {"new": n}} for n in (1, 2)]
-    ordered = Stream(flow.folder("in"), "ordered", outputs=Outputs(order="direct"))
+    ordered = Stream(
+        flow.folder("in"), "ordered", outputs=Outputs(needs_order=True, has_one_reader=True)
+    )
     assert ordered.poll()["b"].to_pylist() == [0, 1, 2]  # although the files' times decrease
 
 
@@ -795,13 +797,20 @@ def test_first_and_last_follow_the_commits_of_a_table_or_fail(kind, request):
     assert [(row["first"], row["last"]) for row in rows] == [(n, n + 1) for n in range(8)]
     assert "first and last" not in "".join(notes)
     table.compact()
-    stream = Stream(flow.folder(table.name), "compacted", outputs=Outputs(order="direct"))
-    with pytest.raises(InputError, match=r"because rows were rewritten.*arrival_order\(\)"):
+    stream = Stream(
+        flow.folder(table.name), "compacted", outputs=Outputs(needs_order=True, has_one_reader=True)
+    )
+    with pytest.raises(InputError, match=r"because rows were rewritten.*any_order\(\)"):
         stream.poll()
 
 
 def test_a_table_that_several_workers_would_read_in_any_order_is_refused():
-    stream = Stream(flow.folder("in"), "state", workers=2, outputs=Outputs(order="direct"))
+    stream = Stream(
+        flow.folder("in"),
+        "state",
+        workers=2,
+        outputs=Outputs(needs_order=True, has_one_reader=True),
+    )
     tables.Delta("in/t", IDS, ()).append([{"id": 1}])
     with pytest.raises(InputError, match="because several workers read the table"):
         stream.poll()

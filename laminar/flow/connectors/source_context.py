@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, Protocol, runtime_checkable
+from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 import pyarrow as pa
 
@@ -44,9 +44,9 @@ class Outputs(NamedTuple):
     """Whether a filter, a function or a stateful step may drop rows on their way."""
     store: str | None = None
     """The job's folder in its store."""
-    order: Literal["direct", "indirect"] | None = None
-    """Set if ``first`` or ``last`` takes the rows by arrival; indirect after a stateful step."""
-    has_changes: bool = False
+    needs_order: bool = False
+    """Whether a step has no other order for the rows of a key than that of the source."""
+    has_one_reader: bool = False
     """Whether the order of the files can affect a result, so that one worker reads them all."""
     time_columns: tuple[str, ...] = ()
     """See :attr:`.EventTimes.columns`."""

@@ -50,8 +50,8 @@ def outputs_by_source(
             places=tuple(places),
             plain_folders=tuple(plain_folders),
             is_filtered=_is_filtered(source, stages),
-            order="direct" if needs_order else None,
-            has_changes=plan.has_one_reader(source),
+            needs_order=needs_order,
+            has_one_reader=plan.has_one_reader(source),
             time_columns=times.columns if times else (),
         )
     return outputs

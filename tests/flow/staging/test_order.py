@@ -135,7 +135,7 @@ def test_changes_that_have_lost_their_event_time_need_a_version():
 def test_only_a_source_whose_order_reaches_a_keyed_sink_is_read_in_order():
     def is_read_in_order(*jobs):
         (outputs,) = outputs_by_source(make_plan(flow.combine(*jobs))).values()
-        return outputs.has_changes
+        return outputs.has_one_reader
 
     rows, sink = flow.read(flow.batches(iter)), flow.database("t.db", "t", key="k")
     best = rows.key_by("k").at_end().top(1, "v")

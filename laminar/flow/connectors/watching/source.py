@@ -141,7 +141,9 @@ class Folder(WatchedSource):
         if text:
             more["text"] = text
         if not rules.since_0_4:
-            outputs = Outputs(order=outputs.order, has_changes=outputs.has_changes)
+            outputs = Outputs(
+                needs_order=outputs.needs_order, has_one_reader=outputs.has_one_reader
+            )
         name = known_name(self.display)
         planned = replace(
             folder,
@@ -321,7 +323,7 @@ class _Reading:
         compact = partial(self._compact, listed_max=LISTED_MAX)
         reader = BacklogReader(self._opener, self._times, compact)
         try:
-            yield from reader.items(backlog, keeps_order=self._folder.outputs.has_changes)
+            yield from reader.items(backlog, keeps_order=self._folder.outputs.has_one_reader)
         except InputError:
             if self._folder.available is None and self._opener.abandon_if_rotated():
                 return False
@@ -405,8 +407,8 @@ class _Reading:
 
     def _follower(self, key: str) -> TableFollower:
         folder = self._folder
-        if folder.outputs.order and (why := self._why_unordered()):
-            raise unordered(folder.display, why)
+        if folder.outputs.needs_order and len(self._lanes) < LANES:
+            raise unordered(folder.display, "several workers read the table")
         return TableFollower(
             folder.path,
             key,
@@ -415,17 +417,10 @@ class _Reading:
             self._read_before,
             skip_changes=folder.skip_changes,
             on_repeat=folder.on_repeat,
-            in_commit_order=folder.outputs.order == "direct",
+            in_commit_order=folder.outputs.has_one_reader,
+            needs_order=folder.outputs.needs_order,
             until=folder.available.versions[key] if folder.available else None,
         )
-
-    def _why_unordered(self) -> str | None:
-        if self._folder.outputs.order == "indirect":
-            return "another stateful step precedes them"
-        if len(self._lanes) < LANES:
-            return "several workers read the table (if it is new, run the job again)"
-        is_sorted = self._times and not self._folder.outputs.has_changes
-        return "the job reads its files by event time" if is_sorted else None
 
     def _agreed(self, name: str, value: Json) -> Json:
         if self._context is None:

@@ -52,7 +52,7 @@ def unordered(table: str, why: str) -> InputError:
     return InputError(
         f"{table}: a step depends on the order of a key's rows, but the job cannot keep the order "
         f"of the table's commits, because {why}. Order the rows with event_time() or version=, or "
-        "accept any order with arrival_order()"
+        "accept any order with any_order()"
     )
 
 
@@ -61,7 +61,8 @@ class TableFollower:
 
     ``agreed`` gives the value that all workers use for a name. ``read_before`` has the files that
     any split has read one by one, as release 0.3 did. Commits after ``until`` are ignored. With
-    ``in_commit_order``, even the files of the first version are ordered by the log.
+    ``in_commit_order``, even the files of the first version are ordered by the log. If the
+    log cannot tell, that is an error for a job that ``needs_order``.
     """
 
     def __init__(
@@ -75,9 +76,11 @@ class TableFollower:
         skip_changes: bool,
         on_repeat: OnRepeat,
         in_commit_order: bool,
+        needs_order: bool,
         until: Version | None,
     ) -> None:
-        self._in_commit_order, self._on_repeat = in_commit_order, on_repeat
+        self._in_commit_order, self._needs_order = in_commit_order, needs_order
+        self._on_repeat = on_repeat
         self._root, self._key, self._lanes = root, key, lanes
         self._location, self._until = _location(root, key), until
         self._agreed, self._read_before, self._skip_changes = agreed, read_before, skip_changes
@@ -217,7 +220,7 @@ class TableFollower:
 
     def _ordered_snapshot(self, log: TableLog, version: Version) -> list[SourceFile]:
         files, orders = log.snapshot(version), log.append_orders(version)
-        if any(file.name not in orders for file in files):
+        if self._needs_order and any(file.name not in orders for file in files):
             why = "rows were rewritten, or commits expired, before the job first read it"
             raise unordered(str(self), why)
         return sorted(files, key=lambda file: orders.get(file.name, ()))
