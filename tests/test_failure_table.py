@@ -121,7 +121,7 @@ HISTORIES = [
     "io/commit/test_killed_commits.py::test_the_next_run_deletes_only_files_that_were_never_committed",
     "io/commit/test_named_partition.py::test_exactly_the_named_partition_is_replaced",
     "histories/test_histories.py::test_a_restored_store_loses_no_rows_of_a_delta_table",
-    "histories/test_histories.py::test_a_changed_file_does_not_repeat_its_rows_in_silence",
+    "histories/test_histories.py::test_a_changed_file_does_not_repeat_its_rows",
     "histories/test_histories.py::test_a_changed_type_does_not_round_the_values_of_a_parquet_sink",
 ]
 

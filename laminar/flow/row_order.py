@@ -22,6 +22,7 @@ from laminar.flow.steps import (
     EventTime,
     Fold,
     Join,
+    KeyBy,
     Read,
     RowOrder,
     Session,
@@ -49,11 +50,15 @@ def has_event_time(step: Step) -> bool:
     return any(map(has_event_time, step.inputs))
 
 
-def order_for_step(step: Step, key: Sequence[str], method: str) -> RowOrder | None:
+def order_for_step(
+    step: Step, key: Sequence[str], method: str, *, prefers_time: bool
+) -> RowOrder | None:
     """The order in which ``method`` takes the rows of ``step``; None if they arrive in order."""
     if _is_computed_by(step, key):
-        return None
-    return "time" if has_event_time(step) else _source_order(step, method, key, is_sink=False)
+        return "time" if prefers_time and has_event_time(step) else None
+    if has_event_time(step) and not _has_simultaneous_rows(step, key):
+        return "time"
+    return _source_order(step, method, key, is_sink=False)
 
 
 def order_for_sink(step: Step, time: str | None, changes: ChangeColumns) -> RowOrder | None:
@@ -67,12 +72,18 @@ def order_for_sink(step: Step, time: str | None, changes: ChangeColumns) -> RowO
 
 
 def check_one_row_per_key(step: Step, key: Sequence[str]) -> None:
-    """Refuse a ranking whose rows would overwrite each other in a table with ``key``."""
+    """Refuse results that would overwrite each other in a table with ``key``, or stay stale."""
     origin = origin_of(step)
     fold = origin.operation
     if isinstance(fold, Union):
         for branch in origin.inputs:
             check_one_row_per_key(branch, key)
+    for name, _, function in _running_aggregates(origin):
+        if name in key and function != "first":
+            raise ConfigError(
+                f"the sink's key has the running aggregate {name!r}, so each update would add a "
+                "row: remove it from the key, or add window(), session() or at_end()"
+            )
     if not isinstance(fold, Fold) or not isinstance(ranking := fold.reduction, Ranking):
         return
     may_be_distinct = not emits_updates(origin) and set(key) > set(ranking.by)
@@ -84,10 +95,16 @@ def check_one_row_per_key(step: Step, key: Sequence[str]) -> None:
 
 
 def ignores_earlier_updates(step: Step, aggregates: Sequence[Specification]) -> bool:
-    """Whether ``aggregates`` of running results depend only on the last update of each key."""
-    running = getattr(origin_of(step).operation, "reduction", None)
-    columns = running.columns if isinstance(running, Aggregates) else ()
-    picks = {name: _FINAL_UPDATE.get(function) for name, _, function in columns}
+    """Whether ``aggregates`` of running results depend only on the last update of each key.
+
+    ``step`` keys the results. A function before it could turn a rising column into any other.
+    """
+    key, (results,) = step.operation, step.inputs
+    picks = {
+        name: _FINAL_UPDATE.get(function) for name, _, function in _running_aggregates(results)
+    }
+    if not isinstance(key, KeyBy) or picks.keys() & key.columns:  # rows would change their group
+        picks = {}
     return all(function in ("last", picks.get(str(source))) for _, source, function in aggregates)
 
 
@@ -99,6 +116,20 @@ def check_no_updates(step: Step, method: str) -> None:
             "as a new row: add window(), session() or at_end() to the first one, or compute both "
             "from the same input rows"
         )
+
+
+def _running_aggregates(step: Step) -> Sequence[Specification]:
+    fold = step.operation
+    if isinstance(fold, Fold) and isinstance(fold.reduction, Aggregates) and fold.window is None:
+        return fold.reduction.columns
+    return ()
+
+
+def _has_timestamps(step: Step) -> bool:
+    """Whether the source of any row has event time, even if that does not reach ``step``."""
+    if isinstance(step.operation, EventTime):
+        return not step.operation.processing
+    return any(map(_has_timestamps, step.inputs))
 
 
 def _is_computed_by(step: Step, key: Sequence[str]) -> bool:
@@ -125,7 +156,8 @@ def _source_order(step: Step, subject: str, key: Sequence[str], *, is_sink: bool
     if isinstance(operation, Fold | Join):
         kind = "join" if isinstance(operation, Join) else "step"
         cause = f"the {kind} by {', '.join(operation.by)}"
-    remedies = order_remedies(is_sink=is_sink, suggests_time=not has_event_time(step))
+    loses_time = _has_timestamps(step) or emits_updates(step) or isinstance(operation, Join)
+    remedies = order_remedies(is_sink=is_sink, suggests_time=not loses_time)
     raise ConfigError(
         f"{subject} depends on the order of the rows of each {', '.join(key)}, which {cause} does "
         f"not keep: {remedies}"

@@ -196,6 +196,12 @@ class Fold:
         return not isinstance(self.reduction, Ranking)
 
     @property
+    def order_remedies(self) -> str:
+        """The advice if the source turns out to have no order for the rows of a key."""
+        is_sink = isinstance(self.reduction, Upsert)
+        return order_remedies(is_sink=is_sink, suggests_time=self.time not in self.by)
+
+    @property
     def sorts_rows(self) -> bool:
         """Whether rows wait for the watermark. A session sorts its own; others compare times."""
         if self.order != "time" or isinstance(self.window, Session):

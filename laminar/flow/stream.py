@@ -425,11 +425,10 @@ class KeyedStream:
                 raise ConfigError(f"{name!r} is a key or window column: choose another name")
 
     def _order_for(self, method: str, *, prefers_time: bool) -> steps.RowOrder | None:
-        if prefers_time and row_order.has_event_time(self.stream.step):
-            return "time"
+        step = self.stream.step
         if self.stream.accepts_any_order:
-            return None
-        return row_order.order_for_step(self.stream.step, self.columns, method)
+            return "time" if prefers_time and row_order.has_event_time(step) else None
+        return row_order.order_for_step(step, self.columns, method, prefers_time=prefers_time)
 
     def _with_late(self, late: Late) -> KeyedStream:
         if late is not None and self.late is not None:

@@ -110,7 +110,13 @@ def test_the_last_update_of_a_key_is_its_total():
         test.send({"a": keys, "at": pa.array([0, 0], pa.timestamp("s"))})
     test.finish()
     assert test.output().to_pylist() == [{"n": 2, "most": 2, "keys": 2}]
-    with pytest.raises(ConfigError, match="each update"):
-        KEYED.aggregate(total=("n", "sum")).key_by("a").aggregate(most=("total", "max"))
+    teams = KEYED.aggregate(n="count", total=("n", "sum"), team=("team", "last"))
+    for keyed, column in (
+        (teams.key_by("a"), "total"),
+        (teams.map(print).key_by("a"), "n"),
+        (teams.key_by("team"), "n"),
+    ):
+        with pytest.raises(ConfigError, match="each update"):
+            keyed.aggregate(most=(column, "max"))
     with pytest.raises(ConfigError, match="the step by a does not keep"):
         RUNNING.key_by("n").aggregate(a=("a", "last"))

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import logging
+import operator
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any
+from typing import Any, Final
 
+from laminar.flow.connectors.commit_order import in_commit_order, unordered
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.piece_reader import (
     LANES,
@@ -27,10 +30,13 @@ from laminar.io.read.inspection import check_report_path, inspect_all
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import runs_of
 from laminar.io.read.reconcile import reconcile
-from laminar.io.read.sources import Kinds
+from laminar.io.read.sources import Kinds, SourceFile
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results
 from laminar.support.redaction import without_secrets
+
+COMMIT_ORDER_KEY: Final = "option commit order"
+"""In the facts of a job whose positions refer to the files of tables in that order."""
 
 _log = logging.getLogger(__name__)
 
@@ -50,6 +56,7 @@ def plan_files(
     order = list(map(without_secrets, earlier))
     if by_name.keys() == set(order):
         sources = [by_name[name] for name in order]  # positions refer to this order
+    sources, is_reordered = _ordered(inputs, sources)
     check_report_path(options.bad_rows, (*inputs, *(file.name for file in sources)))
     inspect = partial(inspect_whole, options, stored=table, siblings=Siblings())
     facts = inspect_all(sources, inspect, options.bad_rows)
@@ -67,7 +74,24 @@ def plan_files(
         planned["earliest"] = tuple(_minimum(islice(earliest, len(run))) for run in pieces)
     moved = {given: name for given in inputs if (name := known_name(given)) != given}
     seen = {_known_file(fact.source.name, moved): fact.fingerprint for fact in facts}
+    if is_reordered:
+        seen[COMMIT_ORDER_KEY] = "yes"
     return planned, seen | recorded(options, rules)
+
+
+def _ordered(inputs: Sequence[str], files: list[SourceFile]) -> tuple[list[SourceFile], bool]:
+    """The files in the order of the job's first run, and whether commits have changed it."""
+    first, _, outputs = FIRST_RUN.get()
+    follows_commits = outputs.has_one_reader
+    if first is not None:  # a user's source may have nested the facts in its own
+        follows_commits = COMMIT_ORDER_KEY in json.dumps(first)
+    if not (follows_commits or outputs.needs_order):
+        return files, False
+    ordered = in_commit_order(inputs, files, needs_order=outputs.needs_order)
+    is_reordered = any(map(operator.is_not, files, ordered))
+    if is_reordered and not follows_commits:
+        raise unordered(without_secrets(inputs[0]), "it has begun to read the files by name")
+    return ordered, is_reordered
 
 
 def _earliest(columns: Sequence[str], facts: FileFacts) -> Sequence[int | None]:

@@ -84,6 +84,10 @@ class Operator(ABC):
         """Of rows behind the watermark: which are still in order, and which have no effect."""
         return np.zeros(len(batch), np.bool_), np.zeros(len(batch), np.bool_)
 
+    def may_matter(self, batch: pa.RecordBatch, times: Ints) -> Flags:
+        """Which of these rows can affect a result, if all are processed in order of ``times``."""
+        return np.ones(len(batch), np.bool_)
+
     @abstractmethod
     def fire(self) -> Batches:
         """Emit and evict what is due, after :attr:`watermark` has advanced."""

@@ -54,6 +54,16 @@ class Running(Operator):
         is_repeated = (first <= times) & (times <= self._expiry.latest(batch))
         return np.zeros(len(batch), np.bool_), is_repeated
 
+    def may_matter(self, batch: pa.RecordBatch, times: Ints) -> Flags:
+        """See :class:`Operator`."""
+        if not isinstance(self._reducer, DeduplicateReducer) or self._expiry is not None:
+            return super().may_matter(batch, times)
+        groups = group(batch, self._reducer.state.by)
+        earliest = np.full(len(groups.first), END_OF_TIME)
+        np.minimum.at(earliest, groups.ids, times)
+        is_earliest: Flags = times == earliest[groups.ids]
+        return is_earliest
+
     def fire(self) -> Batches:
         """See :class:`Operator`."""
         if self._expiry is not None:

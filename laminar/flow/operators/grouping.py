@@ -200,6 +200,14 @@ def canonical_keys(batch: pa.RecordBatch, by: Sequence[str]) -> pa.RecordBatch:
     return batch
 
 
+def widened(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """``batch`` with 64-bit integers, so that state can hold keys whose width differs by file."""
+    for index, field in enumerate(batch.schema):
+        if pat.is_integer(field.type) and field.type.bit_width < 64:
+            batch = batch.set_column(index, field.name, batch.column(index).cast(pa.int64()))
+    return batch
+
+
 def run_starts(values: Ints) -> Flags:
     """Which values differ from their predecessor; the first one does."""
     starts = np.ones(len(values), np.bool_)

@@ -27,6 +27,9 @@ DUE: Final = "#due"
 RELEASED_ROWS_MAX: Final = 1 << 18
 """A copy is cheaper than the lookups and function calls for several smaller batches."""
 
+UNFILTERED_ROWS_MAX: Final = 1 << 19
+"""If more rows wait, as from an unsorted file, it pays to leave out those that cannot matter."""
+
 _POSITION: Final = "#position"
 
 
@@ -62,8 +65,11 @@ class InTimeOrder(Operator):
                 is_new, is_void = self._operator.judge_late(where(batch, is_finite & is_late))
                 keep[behind], is_late[behind] = is_new, ~(is_new | is_void)
             self._report_late(where(batch, is_late), times[is_late])
-        due = times[keep]
-        self._held.add(where(batch, keep).append_column(DUE, timestamps(due)))
+        rows, due = where(batch, keep), times[keep]
+        if len(due) and len(self._held) > UNFILTERED_ROWS_MAX:
+            keep = self._operator.may_matter(rows, due)
+            rows, due = where(rows, keep), due[keep]
+        self._held.add(rows.append_column(DUE, timestamps(due)))
         if not batch.num_rows:
             return self._operator.process(side, batch)
         return self._release() if len(due) and due.min() <= self.watermark else ()

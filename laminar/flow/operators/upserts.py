@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from laminar.errors import ConfigError, InputError
 from laminar.flow.operators.base import Batches, Operator, States
-from laminar.flow.operators.grouping import Flags, plain, where, with_column
+from laminar.flow.operators.grouping import Flags, plain, where, widened, with_column
 from laminar.flow.operators.times import has_times
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.steps import Fold
@@ -72,26 +72,24 @@ class _Tombstones:
         deletes = changes.deletions(batch)
         if not (deletes.any() or len(self._state)):
             return is_stale
-        rows = plain(batch.select(changes.required))
+        rows = widened(plain(batch.select(changes.required)))
         is_valid = np.ones(len(rows), np.bool_)  # the sink rejects the others
         for _, is_missing in changes.missing_values(rows):
             is_valid &= ~is_missing
         if (deletes := deletes & is_valid).any():
-            deleted = self._widened(changes.latest(where(rows, deletes)))
+            deleted = self._in_micros(changes.latest(where(rows, deletes)))
             self._state.widen(deleted.schema)
             self._state.put(where(deleted, ~self._is_older(deleted)))
         if len(self._state) and is_valid.any():
-            is_stale[is_valid] = self._is_older(self._widened(where(rows, is_valid)))
+            is_stale[is_valid] = self._is_older(self._in_micros(where(rows, is_valid)))
         return is_stale
 
-    def _widened(self, rows: pa.RecordBatch) -> pa.RecordBatch:
-        """``rows`` with versions of a type that batches with other units or widths share."""
+    def _in_micros(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """``rows`` with versions that batches with other units of time can be compared with."""
         versions: Any = rows[self._version]
-        if pa.types.is_temporal(versions.type):
-            versions = versions.cast(pa.timestamp("us"), safe=False)
-        elif pa.types.is_integer(versions.type) and versions.type != pa.uint64():
-            versions = versions.cast(pa.int64())
-        return with_column(rows, self._version, versions)
+        if not pa.types.is_temporal(versions.type):
+            return rows
+        return with_column(rows, self._version, versions.cast(pa.timestamp("us"), safe=False))
 
     def _is_older(self, rows: pa.RecordBatch) -> Flags:
         is_older: Any = pc.less(rows[self._version], self._state.get(rows)[self._version])

@@ -19,8 +19,9 @@ _log = logging.getLogger(__name__)
 class LatePolicy:
     """Counts the late rows of ``stage``, and fails the job unless it says where they go."""
 
-    def __init__(self, stage: Stage, counts: Counter[str]) -> None:
-        self._stage = stage
+    def __init__(self, stage: Stage, counts: Counter[str], restored: int) -> None:
+        """``restored`` is the watermark of the checkpoint that the job resumes from."""
+        self._stage, self._restored = stage, restored
         self._counts = counts
         self._next_warning = 1
 
@@ -57,12 +58,14 @@ class LatePolicy:
             )
         needed_s = -(-(self._stage.lateness_us + late.behind_us) // 10**6)
         where = "in the window of" if getattr(operator, "combined", False) else "of"
+        remedy = f"Set that, and if a checkpoint has kept the watermark, also {options}"
+        if watermark == self._restored:
+            remedy = f"It cannot lower this watermark, which a checkpoint has kept: {options}"
         return (
             f"{step} got a late row {where} {format_time(late.earliest)}, when the watermark of "
             f"{column!r} was {format_time(watermark)}. event_time(lateness={needed_s}) would have "
-            "sufficed for this row. A checkpointed watermark does not go back, so if the row is "
-            f"still late with that, {options}. If a wrong timestamp has moved the watermark into "
-            "the future, pass event_time(max_future=) to reset it"
+            f"sufficed. {remedy}. If a wrong timestamp has moved the watermark, filter such rows "
+            "and start over; event_time(max_future=) resets a watermark that is in the future"
         )
 
 

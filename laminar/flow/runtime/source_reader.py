@@ -25,7 +25,7 @@ from laminar.flow.runtime.source_positions import (
     time_field,
 )
 from laminar.flow.runtime.watermarks import Clock, Phase, Report, Reports, format_time
-from laminar.flow.steps import EventTime, Upsert, order_remedies
+from laminar.flow.steps import EventTime, Fold
 from laminar.state.snapshot import Json
 
 BACKLOG_ROWS: Final = 32_768
@@ -185,7 +185,7 @@ class SourceReader:
             if clock.time.processing:
                 clock.advance_to(now_us)
                 continue
-            if self._is_bounded and not clock.time.lateness_us:
+            if self._is_bounded:
                 continue  # any unread row may be the earliest, so the watermark waits for the end
             others = self._reports_of(self._groups[name] - {name})
             clock.advance(same, others)
@@ -204,13 +204,13 @@ class SourceReader:
 
     def _check_not_added(self, split: str) -> None:
         """A new split moves keys, whose earlier rows may still be unread in another one."""
-        if self._followers and split not in self._known_splits:
-            stage = next(iter(self._followers.values()))
-            raise InputError(
-                f"{self._describe(split)} is new, so keys may have moved to it, and "
-                f"{stage.description} cannot tell the order of their rows: "
-                f"{order_remedies(is_sink=isinstance(stage.reduction, Upsert))}"
-            )
+        for stage in self._followers.values():
+            if split not in self._known_splits and isinstance(stage.operator, Fold):
+                raise InputError(
+                    f"{self._describe(split)} is new, so keys may have moved to it, and "
+                    f"{stage.description} cannot tell the order of their rows: "
+                    f"{stage.operator.order_remedies}"
+                )
 
     def _share(self, checkpointed: Iterable[str]) -> list[str]:
         source = self.stage.source

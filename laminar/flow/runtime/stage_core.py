@@ -43,7 +43,6 @@ class StageCore:
     ) -> None:
         """``watermarks`` are the restored ones, by link. Late rows are added to ``counts``."""
         self.stage = stage
-        self._late = LatePolicy(stage, counts)
         self._watermarks = {link.name: BEGIN_OF_TIME for link in stage.inputs}
         """The watermarks received in this epoch, encoded. A restored one must not fire the
         operator, because the rows that an unaligned barrier overtook are still to come."""
@@ -52,6 +51,7 @@ class StageCore:
         self._union_schemas: dict[int, pa.Schema] = {}
         self._announced: set[str] = set()
         restored = min(watermarks[link.name] for link in stage.inputs)
+        self._late = LatePolicy(stage, counts, restored)
         states = StageStates(stage, restore)
         self.states = states.by_name
         """What to include in checkpoints, by name."""

@@ -50,3 +50,13 @@ def test_the_remembered_keys_are_bounded(monkeypatch):
     test.send({"k": [100, 101]})
     with pytest.raises(InputError, match="version="):
         test.send({"k": [101]}, split=1)
+
+
+def test_a_sample_of_many_keys_shows_that_they_move(monkeypatch):
+    monkeypatch.setattr(split_check, "EXACT_KEYS_MAX", 10)
+    test = flow.JobTester(ROWS.write(TABLE), splits=2, workers=4)
+    test.send({"k": pa.array(range(100), pa.int32())})
+    test.send({"k": range(100, 10_000)})
+    assert 150 < test.state_rows < 400
+    with pytest.raises(InputError, match="several partitions"):
+        test.send({"k": range(5000, 6000)}, split=1)

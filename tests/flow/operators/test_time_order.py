@@ -7,7 +7,8 @@ import pytest
 
 from laminar import flow
 from laminar.errors import ConfigError, InputError
-from tests.flow.operators.harness import LEFT, RIGHT, at, rows, start, tuples
+from laminar.flow.operators import time_order
+from tests.flow.operators.harness import LEFT, RIGHT, TIMED, at, rows, start, tuples
 
 
 def first_rows(source, **options):
@@ -50,6 +51,18 @@ def test_a_late_row_before_the_second_life_of_a_key_is_no_repeat():
     test.send(rows(("a", 0), ("a", 105)))
     with pytest.raises(InputError, match="lateness=2"):
         test.send(rows(("a", 103)))
+
+
+def test_deduplicate_holds_few_of_many_waiting_rows(monkeypatch):
+    monkeypatch.setattr(time_order, "UNFILTERED_ROWS_MAX", 0)
+    rng = random.Random(0)
+    pairs = [(rng.randrange(3), second) for second in rng.sample(range(500), 500)]
+    test = start(TIMED.deduplicate())
+    for first in range(0, 500, 50):
+        test.send(rows(*pairs[first : first + 50]))
+    assert test.state_rows == 50 + 9 * 3
+    test.finish()
+    assert sorted(tuples(test)) == sorted(dict(sorted(pairs, reverse=True)).items())
 
 
 def test_with_any_order_rows_neither_wait_nor_are_late():

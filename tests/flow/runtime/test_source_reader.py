@@ -91,13 +91,11 @@ def test_an_old_checkpoint_distinguishes_added_and_empty_partitions(partitions, 
 
 
 def test_a_partition_that_had_ended_holds_the_watermark_for_its_new_messages():
-    stream = flow.read(Topic("unused", "t", False, {}, {"0": 9, "1": 9})).event_time(
-        "at", lateness=1
-    )
+    stream = flow.read(Topic("unused", "t", True, {}, {"0": 9, "1": 9})).event_time("at")
     ended, slow = (Worker(stream, worker=n, workers=2) for n in range(2))
     slow.read(3, split="1")
     positions = slow.positions | ended.readers[0].advance_to(END_OF_TIME).positions
-    assert Worker(stream, positions, 0, 2).read(20) == 19 * S
+    assert Worker(stream, positions, 0, 2).read(20) == 20 * S
 
 
 def test_a_split_that_appears_is_resumed_by_the_worker_of_its_parent():
@@ -206,8 +204,8 @@ def test_by_default_a_timestamp_over_a_day_ahead_closes_no_window(caplog):
 
 
 def test_a_topic_that_is_read_to_its_end_has_no_late_rows():
-    worker = Worker(counts(flow.read(Topic("unused", "t", False, {}, {"0": 9})).event_time("at")))
-    assert worker.read(100) == BEGIN_OF_TIME
+    topic = flow.read(Topic("unused", "t", False, {}, {"0": 9}))
+    assert Worker(counts(topic.event_time("at", lateness=5))).read(100) == BEGIN_OF_TIME
 
 
 @pytest.mark.parametrize("is_running", [False, True])

@@ -39,6 +39,10 @@ IN_POSTGRES = [
     ("time", "01:02", time(1, 2)),
     ("timetz", time(1, 2), time(1, 2, tzinfo=UTC)),
     ("timestamp", "2025-01-02T14:00+02:00", NOON),
+    ("timetz", "01:02", time(1, 2, tzinfo=UTC)),
+    ("timetz(0)", "01:02:03.4Z", REJECTED),
+    ("interval day", "1 day 5 hours", REJECTED),
+    ("interval", "1 day 5 hours", timedelta(hours=29)),
     ("timestamp", "now", REJECTED),
     ("timestamp", "2025-01-02 12:00:00.0000001", REJECTED),
     ("timestamp(3)", NOON.replace(microsecond=1000), NOON.replace(microsecond=1000)),
@@ -225,3 +229,17 @@ def test_a_decimal_is_a_version_in_a_numeric_column(target, staging):
     for version in ("10.5", "9.5"):
         staging.write(k=[1], v=pa.array([Decimal(version)], pa.decimal128(20, 1)))
     assert target.rows() == [(1, 10.5)]
+
+
+@on(POSTGRES)
+def test_infinite_times_and_large_amounts_fit(target, staging):
+    target.execute("CREATE TABLE t (day date, at timestamptz, amount money)")
+    times = ["-infinity", "2025-01-02", None, "Infinity"]
+    staging().write(day=times, at=times, amount=[1e10, 0.5, None, 1.0])
+    query = "SELECT day::text, (at AT TIME ZONE 'UTC')::text, amount::numeric FROM t ORDER BY t.day"
+    assert target.execute(query) == [
+        ("-infinity", "-infinity", 10**10),
+        ("2025-01-02", "2025-01-02 00:00:00", Decimal("0.5")),
+        ("infinity", "infinity", 1),
+        (None, None, None),
+    ]

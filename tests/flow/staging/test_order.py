@@ -1,5 +1,7 @@
 """The order in which the changes of a key reach a keyed sink."""
 
+from functools import partial
+
 import deltalake
 import numpy as np
 import pyarrow as pa
@@ -78,22 +80,44 @@ def test_a_window_on_the_same_folder_does_not_reorder_a_large_backlog(target, tm
 
 @slow
 @on("sqlite")
-@pytest.mark.parametrize("source", ["files", "folder", "table", "last"])
+@pytest.mark.parametrize("source", ["files", "folder", "table", "files of a table", "last"])
 def test_the_change_in_the_last_file_or_commit_wins(target, tmp_path, source):
     for number in range(12):
         keys = range(number, 12)
-        if source == "table":
+        if "table" in source:
             rows = pa.table({"k": keys, "v": [number] * len(keys)})
             deltalake.write_deltalake(tmp_path / "in", rows, mode="append")
         else:
             add_file(tmp_path, *(f"{key},{number}" for key in keys))
-    read = flow.files if source == "files" else flow.folder
+    read = flow.files if "files" in source else flow.folder
     rows = flow.read(read(tmp_path / "in")).map(lambda it: it.append_column("same", it["k"]))
     if source == "last":
         rows = rows.key_by("k").aggregate(v=("v", "last"))
     job = rows.write(target.sink(key="k", version="same" if source == "folder" else None))
     assert "warning" not in run(job, tmp_path, workers=3, available_now=True)
     assert {row[:2] for row in target.rows()} == {(key, key) for key in range(12)}
+
+
+@slow
+@on("sqlite")
+def test_files_of_a_compacted_table_need_another_order(target, tmp_path):
+    for number in range(3):
+        deltalake.write_deltalake(
+            tmp_path / "in", pa.table({"k": [1], "v": [number]}), mode="append"
+        )
+    deltalake.DeltaTable(tmp_path / "in").optimize.compact()
+    rows = flow.read(flow.files(tmp_path / "in"))
+    with pytest.raises(InputError, match=r"rows were rewritten.*version="):
+        run(rows.write(target.sink(key="k")), tmp_path)
+    for _ in range(2):
+        run(rows.write(target.sink(key="k", version="v")), tmp_path)
+    assert target.rows() == [(1, 2)]
+
+
+def test_a_running_aggregate_cannot_be_part_of_the_key():
+    totals = flow.read(flow.batches(iter)).key_by("k").aggregate(n="count")
+    with pytest.raises(ConfigError, match="each update would add a row"):
+        totals.write(flow.delta("table", key=["k", "n"]))
 
 
 def test_a_step_by_another_key_before_a_sink_without_an_order_is_refused():
@@ -153,6 +177,10 @@ def test_event_time_does_not_order_rows_that_a_step_gives_the_same_time():
     rows = flow.read(flow.batches(iter)).event_time("time")
     counts = rows.key_by("k", "item").window(60).aggregate(n="count")
     for simultaneous in (counts, rows.key_by("k").join(rows.key_by("k"), within=5)):
+        keyed = simultaneous.key_by("k")
+        for step in (keyed.deduplicate, partial(keyed.aggregate, v=("v", "last"))):
+            with pytest.raises(ConfigError, match="does not keep: call any_order"):
+                step()
         with pytest.raises(ConfigError, match="does not keep: pass version="):
             simultaneous.write(flow.delta("table", key="k"))
     counts.write(flow.delta("table", key=["k", "item"]))
@@ -193,7 +221,9 @@ def test_an_older_change_neither_overwrites_nor_brings_back_a_key(target, tmp_pa
 def test_deleted_keys_are_remembered_across_types_and_rows_that_the_sink_rejects():
     sink = flow.delta("table", key="k", version="v", deleted="gone")
     tester = flow.JobTester(flow.read(flow.batches(iter)).write(sink))
-    tester.send({"k": [1, 1, None, 2], "v": [5, 3, 9, None], "gone": [True] * 4})
+    tester.send(
+        {"k": pa.array([1, 1, None, 2], pa.int32()), "v": [5, 3, 9, None], "gone": [True] * 4}
+    )
     tester.restart(2)
     versions = pa.array([4, 5, None, 0], pa.int8())
     tester.send({"k": [1, 1, 1, 2], "v": versions, "gone": [False, False, False, None]})

@@ -3,9 +3,10 @@
 import logging
 import os
 import signal
+import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 import pyarrow as pa
 import pytest
@@ -169,3 +170,44 @@ def test_a_server_that_stops_answering_is_noticed(tmp_path, monkeypatch):
             os.kill(pid, signal.SIGCONT)
         commit.result()
         assert (is_reported, target.rows()) == (True, [(1,)])
+
+
+@with_own_server
+@pytest.mark.slow
+def test_a_session_that_ends_behind_a_proxy_is_noticed(tmp_path):
+    """As after a failover, the proxy keeps the old connection open, and new ones work."""
+    has_vanished = threading.Event()
+
+    def forward(source, destination, is_silent):
+        with suppress(OSError):
+            while data := source.recv(65536):
+                if b"VANISH" in data and not has_vanished.is_set():
+                    has_vanished.set()
+                    is_silent.set()
+                    destination.shutdown(socket.SHUT_RDWR)
+                elif not is_silent.is_set():
+                    destination.sendall(data)
+            if not is_silent.is_set():
+                destination.shutdown(socket.SHUT_WR)
+
+    def serve():
+        with suppress(OSError):
+            while True:
+                ends = [listener.accept()[0], socket.create_connection(("127.0.0.1", server.port))]
+                sockets.extend(ends)
+                is_silent = threading.Event()
+                for pair in (ends, ends[::-1]):
+                    threading.Thread(target=forward, args=(*pair, is_silent), daemon=True).start()
+
+    sockets = [listener := socket.create_server(("127.0.0.1", 0))]
+    with Postgres() as server:
+        threading.Thread(target=serve, daemon=True).start()
+        url = server.url().replace(str(server.port), str(listener.getsockname()[1]))
+        try:
+            Staging(Database("postgres", url).sink(), tmp_path).write(k=["VANISH"])
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+            for end in sockets:
+                end.close()
+        assert has_vanished.is_set()
+        assert Database("postgres", server.url()).rows() == [("VANISH",)]

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from laminar.errors import InputError
+from laminar.flow.connectors.commit_order import unordered
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.piece_reader import LANES, recorded
@@ -43,7 +44,7 @@ from laminar.flow.connectors.watching.lanes import (
 from laminar.flow.connectors.watching.ledger import Ledger, lane_positions
 from laminar.flow.connectors.watching.remote_watcher import RemoteWatcher
 from laminar.flow.connectors.watching.repeats import OnRepeat, may_repeat
-from laminar.flow.connectors.watching.tables import TableFollower, latest_version, unordered
+from laminar.flow.connectors.watching.tables import TableFollower, latest_version
 from laminar.flow.connectors.watching.watcher import FolderWatcher, Watcher
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
 from laminar.io.hive import Keys, columns_of, keys_of

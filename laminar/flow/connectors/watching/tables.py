@@ -18,6 +18,7 @@ from operator import itemgetter
 from typing import TypeVar
 
 from laminar.errors import InputError
+from laminar.flow.connectors.commit_order import table_of, unordered
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.lanes import (
     MISSING_SINCE,
@@ -29,7 +30,6 @@ from laminar.flow.connectors.watching.lanes import (
 from laminar.flow.connectors.watching.migration import MigratedCursors
 from laminar.flow.connectors.watching.repeats import OnRepeat, may_repeat
 from laminar.io.location import below, display_name
-from laminar.io.read.discovery import table_at
 from laminar.io.read.sources import Kinds, SourceFile, canonical_name
 from laminar.io.read.tables.opening import guarded, open_log
 from laminar.io.read.tables.versions import Commit, HistoryError, TableKind, TableLog, Version
@@ -43,17 +43,8 @@ _log = logging.getLogger(__name__)
 
 def latest_version(root: str, key: str) -> Version | None:
     """The current version of the table that a :class:`TableFollower` would follow, if any."""
-    table = _table_at(_location(root, key), Kinds())
+    table = table_of(_location(root, key), Kinds())
     return None if table is None else open_log(*table, "").latest
-
-
-def unordered(table: str, why: str) -> InputError:
-    """The error for steps that depend on an order which the job cannot keep."""
-    return InputError(
-        f"{table}: a step depends on the order of a key's rows, but the job cannot keep the order "
-        f"of the table's commits, because {why}. Order the rows with event_time() or version=, or "
-        "accept any order with any_order()"
-    )
 
 
 class TableFollower:
@@ -160,7 +151,7 @@ class TableFollower:
         """None if the table has no later version, or no version yet."""
         table, kinds = self._table, Kinds()
         if table is None or table[0] == "Iceberg":  # the name may be that of its metadata file
-            table = _table_at(self._location, kinds)
+            table = table_of(self._location, kinds)
         if table is None:
             return None
         if self._opened and table == self._table and self._call(self._opened.is_current):
@@ -276,7 +267,3 @@ class TableFollower:
 
 def _location(root: str, key: str) -> str:
     return root if key == "." else below(root, key)
-
-
-def _table_at(location: str, kinds: Kinds) -> tuple[TableKind, str] | None:
-    return ("Iceberg", location) if location.startswith("iceberg:") else table_at(location, kinds)

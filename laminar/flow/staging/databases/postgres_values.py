@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from decimal import Decimal
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -56,7 +58,7 @@ class ColumnType(NamedTuple):
 
     def orders(self, kind: str) -> bool:
         """Whether the column compares values of this kind as Arrow does."""
-        wanted = (_date, _timestamp) if kind in _MOMENTS else (_integer, _float, _numeric)
+        wanted = (_ANY_DATE, _ANY_TIMESTAMP) if kind in _MOMENTS else (_integer, _float, _numeric)
         return _CONVERSIONS.get(self.family) in wanted
 
 
@@ -162,10 +164,32 @@ def _timestamp(values: Any, column: ColumnType) -> Any:
     return values
 
 
+def _or_infinity(
+    conversion: Callable[[Any, ColumnType], Any], values: Any, column: ColumnType
+) -> Any:
+    """Arrow has no infinite dates or timestamps."""
+    if _kind(values) != "text":
+        return conversion(values, column)
+    is_infinite = pc.match_substring_regex(values, "^[-+]?infinity$", ignore_case=True)
+    if not is_infinite.true_count:
+        return conversion(values, column)
+    texts = _as_text(values)
+    finite = pc.if_else(is_infinite, pa.scalar(None, texts.type), texts)
+    return pc.if_else(is_infinite, texts, _as_text(conversion(finite, column)))
+
+
+def _money(values: Any, column: ColumnType) -> Any:
+    """The server refuses an exponent."""
+    if _kind(values) != "float":
+        return values
+    return each_as_text(_as_text(values), lambda text: f"{Decimal(text):f}")
+
+
 def _time(values: Any, column: ColumnType) -> Any:
     has_zone = column.name.endswith("with time zone")
     if _require(values, column, "time", "text") == "text" and has_zone:
-        return values
+        _check_unlimited(column)
+        return pc.replace_substring_regex(values, r"^([\d:.]+)$", r"\1Z")
     values = convert(values, pa.time64("us"))
     _check_multiples(values, column, _step_us(column))
     return joined(_as_text(values), "Z") if has_zone else values
@@ -173,6 +197,7 @@ def _time(values: Any, column: ColumnType) -> Any:
 
 def _interval(values: Any, column: ColumnType) -> Any:
     if _require(values, column, "duration", "text") == "text":
+        _check_unlimited(column)
         return values
     last_field = column.name.rpartition(" ")[2]
     if last_field in ("year", "month"):
@@ -186,6 +211,12 @@ def _interval(values: Any, column: ColumnType) -> Any:
     minutes = pc.divide(counts, _MINUTE_US)
     rest = pc.subtract(counts, pc.multiply(minutes, _MINUTE_US))
     return joined(minutes, " minutes ", rest, " microseconds")
+
+
+def _check_unlimited(column: ColumnType) -> None:
+    """Only the server parses such text, and it would round the value to the column's limits."""
+    if column.limit is not None or column.name.startswith("interval "):
+        raise ValueError(f"text may not fit {column.declared}: cast it to a time or a duration")
 
 
 def _bytea(values: Any, column: ColumnType) -> Any:
@@ -214,14 +245,17 @@ def _parsed_by_the_server(values: Any, column: ColumnType) -> Any:
     return values
 
 
+_ANY_DATE: Final = partial(_or_infinity, _date)
+_ANY_TIMESTAMP: Final = partial(_or_infinity, _timestamp)
 _CONVERSIONS: Final[dict[str, Callable[[Any, ColumnType], Any]]] = {
     **dict.fromkeys(("smallint", "integer", "bigint"), _integer),
     **dict.fromkeys(("real", "double precision"), _float),
-    **dict.fromkeys(("timestamp with time zone", "timestamp without time zone"), _timestamp),
+    **dict.fromkeys(("timestamp with time zone", "timestamp without time zone"), _ANY_TIMESTAMP),
     **dict.fromkeys(("time with time zone", "time without time zone"), _time),
     **dict.fromkeys(("character", "character varying", *_BYTES_MAX), _limited_text),
     "numeric": _numeric,
-    "date": _date,
+    "money": _money,
+    "date": _ANY_DATE,
     "interval": _interval,
     "bytea": _bytea,
 }

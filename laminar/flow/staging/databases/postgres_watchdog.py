@@ -40,6 +40,8 @@ def watched(connection: Any, connect: Callable[..., Any], target: object) -> Ite
         # The operation must not wait for a probe, which may take until its timeout.
         Thread(target=watchdog.run, name="laminar-postgres-watchdog", daemon=True).start()
         try:
+            (pid,) = connection.execute("SELECT pg_backend_pid()").fetchone()
+            watchdog.has_real_pid = pid == connection.info.backend_pid
             yield
         finally:
             watchdog.has_ended.set()
@@ -50,6 +52,8 @@ class _Watchdog:
         self, info: Any, interrupt: Callable[[], None], connect: Callable[..., Any], target: object
     ) -> None:
         self.has_ended = Event()
+        self.has_real_pid = False
+        """A pooler invents the pid, so its sessions are never found."""
         self._interrupt, self._connect, self._target = interrupt, connect, target
         # After a failover, the host's name may lead to another server.
         self._address = {"host": info.host, "hostaddr": info.hostaddr, "port": info.port}
@@ -87,6 +91,8 @@ class _Watchdog:
             if self._address["hostaddr"]:
                 check_reachable(self._address["hostaddr"], self._address["port"], PROBE_TIMEOUT_S)
             return "a lock or a slow statement (the server takes no second connection to tell)"
+        if self.has_real_pid and not waits:  # a proxy has kept the connection open
+            raise ConnectionResetError("the session has ended")
         for blockers, event in waits:
             if blockers:
                 return f"a lock of the session with the pid {blockers[0]} (see pg_stat_activity)"
