@@ -25,7 +25,7 @@ from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
 from benchmarks.sender_receiver import sender_receiver
 from benchmarks.settings import Settings
-from benchmarks.streaming import long
+from benchmarks.streaming import long, upserts
 from benchmarks.streaming.engines import OURS, Engines, Task
 
 CURRENT = "this code"
@@ -195,6 +195,10 @@ SIMPLE_PARTS = {
         _loss,
         warm_ups=0,
     ),
+    "postgres": Part(
+        "Upserts into PostgreSQL", "changes/s", partial(upserts.upserts_of, "postgres")
+    ),
+    "delta": Part("Upserts into Delta", "changes/s", partial(upserts.upserts_of, "delta")),
     "consensus": Part("Replicated log", "writes/s", consensus.writes_of),
 }
 PARTS = ("connection", "shapes", "workers", *LONE, *SHARES, *SIMPLE_PARTS, *QUERIES)

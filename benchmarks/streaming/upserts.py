@@ -20,6 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from benchmarks import release
 from benchmarks.contest import Contest, Contestant, Measure, Sample
 from benchmarks.kafka import PARTITIONS, Cluster
 from benchmarks.process import ChildError, PeerMissing, measured
@@ -80,12 +81,7 @@ def _against_loops(
     settings: Settings,
     repeats: int | None = None,
 ) -> Contest:
-    def trial(entry: str) -> Sample:
-        source = _changes(count, settings.cache)
-        options = {"source": str(source), "batch_rows": BATCH_ROWS}
-        report = _trial(f"upserts:{entry}", target, _expected(source), settings, **options)
-        return Sample(count / report["seconds"], {PEAK: report["peak_mib"]})
-
+    trial = partial(_from_file, target, count, settings)
     entries = {OURS: "laminar_file", **loops}
     return Contest(
         title=title,
@@ -102,6 +98,22 @@ def _against_loops(
         repeats=repeats,
         warm_ups=0,
     )
+
+
+def _from_file(target: Target, count: int, settings: Settings, entry: str, **more: Any) -> Sample:
+    source = _changes(count, settings.cache)
+    options = {"source": str(source), "batch_rows": BATCH_ROWS, **more}
+    report = _trial(f"upserts:{entry}", target, _expected(source), settings, **options)
+    return Sample(count / report["seconds"], {PEAK: report["peak_mib"]})
+
+
+def upserts_of(kind: str, settings: Settings, code: Path) -> Contestant:
+    """The base size for ``postgres`` or ``delta``, with the package in the folder ``code``."""
+    settings.scratch.mkdir(parents=True, exist_ok=True)
+    target, count = (_delta, DELTA_CHANGES) if kind == "delta" else (_postgres, POSTGRES_CHANGES)
+    count //= QUICK_DIVISOR if settings.quick else 1
+    trial = partial(_from_file, target, count, settings, "laminar_file")
+    return Contestant.from_trial(OURS, partial(trial, inside=release.importing(code)))
 
 
 def _from_kafka(count: int, settings: Settings) -> Contest:
