@@ -1,5 +1,6 @@
 """An option or a parameter keeps its meaning whatever its type, or Laminar reports the change."""
 
+import json
 import logging
 from datetime import date, datetime, timedelta
 from fractions import Fraction
@@ -138,6 +139,9 @@ def test_a_stream_that_recorded_its_markers_as_text_resumes(source, letters, tmp
     for csv in (as_released, CsvOptions(nulls=("N", "A"))):
         job = flow.read(source(letters.parent, csv=csv)).write(flow.parquet(folder / "out"))
         flow.run(job, store=folder / "state", workers=1, available_now=True)
+        plan = json.loads((folder / "state/job/plan").read_text())
+        del plan["definition"]  # which that release did not record
+        (folder / "state/job/plan").write_text(json.dumps(plan))
     assert pq.read_table(folder / "out").sort_by("k")["v"].to_pylist() == ["NA", None, None]
 
 

@@ -361,7 +361,9 @@ def test_a_function_may_end_the_cycle_of_a_table_that_feeds_itself(request):
     job = Loader("delta", request)
     for _ in range(2):
         flow.run(
-            flow.read(flow.folder("out")).map(answer).write(job.sink), workers=1, available_now=True
+            flow.read(flow.folder("out", on_repeat="read")).map(answer).write(job.sink),
+            workers=1,
+            available_now=True,
         )
         job.check("Aa")
 
