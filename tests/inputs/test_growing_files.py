@@ -1,5 +1,6 @@
 """Invariant: each row of a file that grows, rotates or is compressed is read once, and whole."""
 
+import bz2
 import gzip
 import json
 import os
@@ -19,6 +20,7 @@ from laminar.errors import InputError
 from laminar.flow.connectors.watching import last_line
 from laminar.flow.connectors.watching import source as watching
 from laminar.flow.connectors.watching.names import originals, unrotated
+from laminar.support.birth_time import birth_ns
 from tests.flow.interrupting import output
 from tests.inputs.readers import Stream, poll_at_once
 from tests.inputs.test_watched_changes import name_for
@@ -366,6 +368,116 @@ def test_windows_count_the_rows_of_a_growing_file_once(monkeypatch):
         append("a.csv", "".join(f"1,2026-01-01T00:00:{second:02}Z\n" for second in seconds))
         flow.run(job, workers=2, available_now=True)
     assert pq.read_table("out").sort_by("window")["n"].to_pylist() == [3, 1]
+
+
+def scheduled(workers=1, **options):
+    stream = Stream(flow.folder("in", **options), "state")
+    stream.restart(workers, available_now=True)
+    return stream
+
+
+def next_run(stream, **options):
+    stream.restart(available_now=True, source=flow.folder("in", **options))
+    return sorted(stream.ids())
+
+
+def replace(name, text):
+    append(".new", text)
+    os.utime("in/.new", ns=(0, time.time_ns()))
+    Path("in/.new").rename(Path("in", name))
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_files_with_related_names_and_equal_first_rows_are_independent(workers):
+    for name, ids in (("a.csv", "12"), ("a_north.csv", "1"), ("a_south.csv", "122")):
+        append(name, "\n".join(["id", *ids, ""]))
+    assert sorted(scheduled(workers).ids()) == [1, 1, 1, 2, 2, 2]
+
+
+@pytest.mark.parametrize(("choice", "expected"), [("read", [1]), ("skip", [])])
+def test_an_equal_file_with_a_related_name_is_left_to_the_user(choice, expected):
+    append("a.csv", "id\n1\n")
+    stream = scheduled()
+    assert stream.ids() == [1]
+    append("done/a.csv", "id\n1\n")
+    with pytest.raises(InputError, match=r"has the same content as a\.csv"):
+        next_run(stream)
+    assert next_run(stream, on_repeat=choice) == expected
+
+
+def test_a_new_file_with_the_inode_of_a_deleted_one_is_no_continuation():
+    append("a.csv", "id\n1\n")
+    stream = scheduled()
+    assert stream.ids() == [1]
+    Path("in/a.csv").unlink()
+    time.sleep(0.02)  # the clock of files is coarse
+    append("b.csv", "id\n1\n2\n")
+    if birth_ns("in/b.csv") is None:
+        pytest.skip("the file system does not record when a file was created")
+    for position in stream.positions.values():
+        for version in position["done"].values():
+            version[2] = Path("in/b.csv").stat().st_ino
+    with pytest.raises(InputError, match=r"has the content of a\.csv"):
+        next_run(stream)
+    assert next_run(stream, on_repeat="read") == [1, 2]
+
+
+def test_snapshots_are_read_whole_on_request_unless_they_continue_the_latest():
+    stream = scheduled()
+    for ids, expected in (("1", [1]), ("2", [2]), ("13", [1, 3]), ("13", [1, 3]), ("134", [4])):
+        replace("a.csv", "\n".join(["id", *ids, ""]))
+        assert next_run(stream, on_repeat="read") == expected
+
+
+def test_a_log_is_compressed_a_rotation_later_while_its_successor_has_its_inode():
+    job = Job(1)
+    for number in range(0, 12, 3):
+        append("app.jsonl", f'{{"id": {number}}}\n')
+        job.catch_up()
+        append("app.jsonl", f'{{"id": {number + 1}}}\n{{"id": {number + 2}}}\n')
+        if number:
+            packed = gzip.compress(Path("in/app.jsonl.1").read_bytes())
+            append(f"app.jsonl.{number + 2}.gz", packed)
+        shutil.copy("in/app.jsonl", "in/app.jsonl.1")
+        Path("in/app.jsonl").write_text("")
+        job.catch_up()
+    assert job.committed == list(range(12))
+
+
+def test_a_log_with_a_declared_format_is_followed_through_its_rotation():
+    options = {"input_format": "json", "pattern": "*.log"}
+    append("app.log", '{"id": 1}\n')
+    stream = scheduled(**options)
+    assert stream.ids() == [1]
+    append("app.log", '{"id": 2}\n')
+    shutil.copy("in/app.log", "in/app.log.1")
+    Path("in/app.log").write_text('{"id": 3}\n')
+    assert next_run(stream, **options) == [2, 3]
+
+
+def test_compressed_copies_elsewhere_are_skipped_and_other_compressions_are_refused():
+    Path("in/new").mkdir()
+    append("new/a.csv", "id\n1\n")
+    append("b.csv.gz", gzip.compress(b"id\n2\n"))
+    stream = scheduled()
+    assert sorted(stream.ids()) == [1, 2]
+    append("done/a.csv.gz", gzip.compress(b"id\n1\n"))
+    assert next_run(stream) == []
+    append("b.csv.bz2", bz2.compress(b"id\n2\n"))
+    with pytest.raises(InputError, match=r"has rows that were read from b\.csv\.gz"):
+        next_run(stream)
+
+
+def test_a_replacement_is_compared_by_its_columns_and_nested_fields():
+    stream = scheduled()
+    for number in (1, 2):
+        replace("a.jsonl", json.dumps({"id": 0, "data": {"number": number}}) + "\n")
+        assert next_run(stream) == [0]
+    replace("b.csv", "id\n1\n")
+    assert next_run(stream) == [1]
+    replace("b.csv", "id,note\n1,x\n2,x\n")
+    with pytest.raises(InputError, match="with other columns"):
+        next_run(stream)
 
 
 def test_names_of_rotated_files_and_copies():

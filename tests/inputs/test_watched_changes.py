@@ -175,7 +175,7 @@ def test_a_replaced_file_is_read_if_its_rows_are_new_and_refused_if_it_was_edite
     write_ids(name, edited := edits[seed % len(edits)])
     remedy = random.choice(["read", "skip", "move"])
     if remedy == "move":
-        with pytest.raises(InputError, match="move it out of the folder"):
+        with pytest.raises(InputError, match="move it back or out of the folder"):
             stream.poll()
         Path("in", name).unlink()
     else:
@@ -206,7 +206,7 @@ def test_rows_of_any_type_are_recognised_by_their_sample():
     for column in columns:
         rows = pa.record_batch([column, *ignored], names=list("abcd"))
         first = pa.concat_batches([rows[:1]] * 20)
-        sample = row_samples.sample_of_rows(first, first)
+        sample = row_samples.sample_of_rows(first, first, [])
         assert row_samples.has_sampled_row([rows], sample), column.type
         assert not row_samples.has_sampled_row([rows[1:]], sample), column.type
 
@@ -542,7 +542,7 @@ def test_a_moved_table_continues_when_it_is_moved_back():
     stream = Stream(flow.folder("in"), "state")
     assert stream.ids() == [1]
     Path("in/t").rename("in/u")
-    with pytest.raises(InputError, match="move it out of the folder"):
+    with pytest.raises(InputError, match="move it back or out of the folder"):
         stream.poll()
     Path("in/u").rename("in/t")
     table.append([{"id": 2}])
@@ -635,8 +635,9 @@ def test_a_running_job_continues_a_file_that_grew_and_moved_to_another_worker(mi
     current, rotated = name_for(0, "current"), name_for(1, "day")
     stream = Stream(flow.folder("in", min_age_s=min_age_s), "state", workers=2)
     put(current, {"id": 1})
-    os.utime(f"in/{current}", (1, 1))
+    clock.ahead_s = 601
     assert stream.ids() == [1]
+    clock.ahead_s = 0
     Path("in", current).write_text("id\n1\n2\n")
     Path("in", current).rename(f"in/{rotated}")
     early = [number for _ in range(3) for number in stream.ids()]

@@ -20,6 +20,7 @@ import sys
 from argparse import Namespace
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from configparser import RawConfigParser, SectionProxy
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta, tzinfo
@@ -56,12 +57,13 @@ LOOKUP_ITEMS_MIN: Final = 100
 
 _PLAIN: Final[frozenset[type]] = frozenset([str, bytes, int, float, bool, type(None)])
 _PRINTABLE: Final[tuple[type, ...]] = (
-    *(*_PLAIN, Number, Enum, date, time, timedelta, tzinfo, PurePath, UUID, range, slice),
+    *(*_PLAIN, Number, date, time, timedelta, tzinfo, PurePath, UUID, range, slice),
     *(operator.itemgetter, operator.attrgetter, np.generic, np.dtype),
     *(pa.DataType, pa.Field, pa.Schema),
 )
 _CREDENTIAL: Final = re.compile(
-    r"secret|passw|pwd|token$|credential|(api|access|private)_?key|dsn", re.IGNORECASE
+    r"secret|passw|pwd|credential|dsn|^token$|(api|access|auth|private|session)_?(key|token)",
+    re.IGNORECASE,
 )
 _IGNORED_OPTIONS: Final = frozenset(
     ["name", "path", "inputs", "table", "servers", "bad_rows", "waiting"]
@@ -119,7 +121,9 @@ class _Walk:
                 yield self._add_named({name: variables[name] for name in names})
 
     def _visit(self, value: Any) -> Iterator[str | Digests]:
-        if isinstance(value, _PRINTABLE):
+        if isinstance(value, Enum):
+            yield f"{type(value).__name__} {self._add([value.name, value.value])}"
+        elif isinstance(value, _PRINTABLE):
             text = hex(value) if type(value) is int else without_secrets(str(value))
             yield f"{type(value).__name__} {text}"
         elif id(value) in self._seen:
@@ -176,6 +180,10 @@ class _Walk:
                 yield self._add([value.__self__])
         elif isinstance(value, property):
             yield self._add([value.fget])
+        elif isinstance(value, np.ufunc):
+            yield value.__name__
+        elif isinstance(value, RawConfigParser | SectionProxy):
+            yield self._add_named(dict(value))
         elif isinstance(value, re.Pattern):
             yield self._add([value.pattern, value.flags])
         elif isinstance(value, pc.Expression):

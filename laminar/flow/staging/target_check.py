@@ -5,14 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from functools import partial
 
-from laminar.errors import OutputError
-from laminar.flow.connectors.output_check import (
-    ALLOW_DUPLICATES_OPTION,
-    OUTPUT_CHECK,
-    CommitId,
-    LastCommit,
-    SharedOutput,
-)
+from laminar.flow.connectors.output_check import OUTPUT_CHECK, CommitId, LastCommit, SharedOutput
 from laminar.flow.connectors.sink_context import sink_prefix
 from laminar.flow.staging.backlog import Backlog
 from laminar.flow.staging.sink import writer_name
@@ -44,12 +37,8 @@ class RecordingTable(SharedOutput):
             return
         marker = backlog.marker(applied.id, recorded)
         if recorded < applied.id:
-            raise OutputError(
-                f"{self} lacks rows that the job {run.job!r} has written: the table is missing, "
-                "or an older copy. Put the latest table back; or, to write all rows again, use a "
-                f"new store and run once with {ALLOW_DUPLICATES_OPTION}; or, to continue without "
-                f"those rows, create the empty file {str(run.store).rstrip('/')}/{marker}"
-            )
+            cause = "the table is missing, or an older copy"
+            raise check.lacks_rows(self, f"{str(run.store).rstrip('/')}/{marker}", cause)
         if recorded <= run.history.newest:  # else check_shared has required it
             check.require_consent(self)
         run.writes.append(partial(run.store.create, marker, b""))

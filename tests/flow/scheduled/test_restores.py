@@ -427,7 +427,7 @@ def test_a_column_of_a_parquet_folder_keeps_its_type_across_runs():
 @pytest.mark.parametrize("restored", ["state", "out"])
 def test_the_files_decide_the_types_after_a_restore(restored):
     def run(amount, **options):
-        Path(f"in/{amount}.csv").write_text("value\na\n")
+        Path(f"in/{amount}.csv").write_text(f"value\nof {amount}\n")
         rows = flow.read(flow.folder("in")).map(lambda _: pa.record_batch({"amount": [amount]}))
         flow.run(rows.write(flow.parquet("out")), workers=1, available_now=True, **options)
 

@@ -17,13 +17,20 @@ from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.file_rows import FileRows
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping
 from laminar.flow.connectors.watching.handover import Handover
-from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, rows_of, sample_of, with_rows
+from laminar.flow.connectors.watching.lanes import (
+    Lane,
+    UnreadFile,
+    inode_of,
+    rows_of,
+    sample_of,
+    with_rows,
+)
 from laminar.flow.connectors.watching.last_line import complete_bytes
 from laminar.flow.connectors.watching.ledger import Ledger
 from laminar.flow.connectors.watching.names import is_compressed
 from laminar.flow.connectors.watching.partly_read import PartlyRead, interrupted
 from laminar.flow.connectors.watching.repeats import OnRepeat, Repeats, Verdict, may_repeat
-from laminar.flow.connectors.watching.row_samples import has_sampled_row
+from laminar.flow.connectors.watching.row_samples import has_columns, has_sampled_row
 from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.hive import outer_keys
 from laminar.io.location import below
@@ -217,6 +224,9 @@ class FileOpener:
             if self._on_repeat == "fail" and opened and any(True for _ in opened.batches):
                 raise may_repeat(self._location(file), doubt)
             return opened
+        is_replaced = read[1] != version[1] and inode_of(read) != (inode_of(version) or None)
+        if is_whole and origin == file.name and is_replaced and self._on_repeat == "read":
+            return self._typed(file, source, version, may_add_columns)  # an equal delivery
         if is_whole:
             if origin != file.name:
                 _log.info("%s is skipped: it was read as %s", self._shown(file), origin)
@@ -252,11 +262,17 @@ class FileOpener:
         name, rows = opened.file.name, opened.batches
         if 0 < opened.version[1] <= self._ledger.forgotten_ns and not opened.file.content:
             return "is as old as files that were read and forgotten (if it is new, touch it)"
+        if verdict.doubt and any(True for _ in rows):
+            return verdict.doubt
         if doubt := verdict.unsampled_doubt(name):
             return doubt
         sample = "".join(sample_of(record.version) or "" for record in verdict.suspects)
-        if sample and isinstance(rows, FileRows) and has_sampled_row(rows.all(), sample):
-            earlier = verdict.suspects[0].name
+        if not (sample and isinstance(rows, FileRows)):
+            return ""
+        earlier = verdict.suspects[0].name
+        if rows.columns and not has_columns(sample, rows.columns):
+            return f"replaces {earlier} with other columns, which cannot be compared"
+        if has_sampled_row(rows.all(), sample):
             return f"has rows that were read from {earlier}, but does not just add rows to its end"
         return ""
 

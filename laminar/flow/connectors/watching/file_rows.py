@@ -41,6 +41,8 @@ class FileRows:
         self._identity, self._begun, self._after = version, begun, after
         self.version = version and list(version)
         """Gets the number and the sample of the rows when the iteration ends."""
+        self.columns = [] if typed.facts.source.format == "json" else typed.facts.schema.names
+        """Those of the file itself. The fields of JSON may differ from row to row."""
 
     def __iter__(self) -> Iterator[tuple[Json, pa.RecordBatch]]:
         facts, first, last = self._facts, None, None
@@ -58,7 +60,9 @@ class FileRows:
                         position |= {"total": total, "version": self._identity}
                     yield position, unread
         if self.version:
-            sample = "" if first is None or last is None else sample_of_rows(first, last)
+            sample = ""
+            if first is not None and last is not None:
+                sample = sample_of_rows(first, last, self.columns)
             self.version[:] = with_rows(self._identity, total if "total" in start else None, sample)
 
     def all(self) -> Iterator[pa.RecordBatch]:

@@ -15,6 +15,7 @@ import json
 import time
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from laminar.errors import NotFoundError
@@ -70,6 +71,7 @@ class Ledger:
     ) -> None:
         self._watcher, self._lanes = watcher, lanes
         self._context, self._segments = context, segments
+        self.is_continuous = is_continuous
         self.is_shared = is_continuous and context is not None and len(lanes) < LANES
         """Whether other workers list the folder on their own."""
         self._others = self._restored_others() if lanes else {}
@@ -82,6 +84,7 @@ class Ledger:
         self.forgotten_ns = 0
         """The latest modification time of any file that a lane has forgotten."""
         self._refresh_at = 0.0
+        self._namesakes: dict[Hashable, list[str]] | None = None
 
     def records(self, name: str) -> list[Record]:
         """The versions with content that were read or begun under a name, newest first."""
@@ -97,6 +100,14 @@ class Ledger:
         names = (self._departed or {}).get(key, ())
         records = (record for name in names for record in self.records(name))
         return [record for record in records if key in _keys(record.name, record.version)]
+
+    def namesakes(self, name: str) -> list[str]:
+        """The listed uncompressed files that have the name and partition of ``name``."""
+        if self._namesakes is None:
+            self._namesakes = {}
+            for listed in filterfalse(is_compressed, self._watcher):
+                self._namesakes.setdefault(namesake(listed), []).append(listed)
+        return self._namesakes.get(namesake(name), [])
 
     def begun_without_version(self) -> list[tuple[str, Json]]:
         """The entries of ``Lane.begun`` that releases up to 0.7 have left at the start."""
@@ -116,9 +127,13 @@ class Ledger:
         """Like :meth:`is_settled`, for any name."""
         return all(self._has_listed(str(split), clock_ns) for split in range(LANES))
 
-    def update(self, *, needs_checkpoint: bool) -> None:
+    def update(self, changed: Iterable[str], *, needs_checkpoint: bool) -> None:
         """Call after each listing, before its files are read."""
-        if self._departed is None:
+        self._namesakes = None
+        if self._departed is not None:  # a file may have been replaced by one with its inode
+            records = (record for name in changed for record in self.records(name))
+            self._index_departed((record.name, record.version) for record in records)
+        else:
             self._departed = {}
             lanes = (*self._lanes.values(), *self._others.values())
             self.forgotten_ns = max(lane.forgotten_ns for lane in lanes)

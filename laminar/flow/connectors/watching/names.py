@@ -9,7 +9,7 @@ from typing import Final
 from laminar.io.read.sources import COMPRESSED
 
 _ROTATION: Final = re.compile(
-    r"(\.(?:csv|tsv|jsonl|ndjson))[.-]\d[\d_.-]*?(\.[a-z]\w*)?$", re.IGNORECASE
+    r"(\.(?:csv|tsv|jsonl?|ndjson|log|txt))[.-]\d[\d_.-]*?(\.[a-z]\w*)?$", re.IGNORECASE
 )
 _SEPARATOR: Final = re.compile(r"[-_. ]+")
 
@@ -33,6 +33,14 @@ def namesake(name: str) -> tuple[str, ...]:
     """Equal for files of one name and partition in any folders."""
     *folders, base = name.split("/")
     return *(folder for folder in folders if "=" in folder), base
+
+
+def is_derived(name: str, original: str) -> bool:
+    """Whether ``name``, which extends ``original``, is what compression or rotation make of it.
+
+    Other names may be those of independent files, such as ``votes_north.csv`` and ``votes.csv``.
+    """
+    return is_compressed(name) != is_compressed(original) or unrotated(name) != name
 
 
 def originals(name: str) -> list[str]:

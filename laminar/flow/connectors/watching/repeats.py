@@ -1,12 +1,14 @@
 """Decides which rows of a new or changed file were read before.
 
 Invariant: rows are skipped only if the file starts with the very bytes that were read, and
-something else shows that it is the same file: its name, inode, time or compression. Equal bytes
+something else shows that it is the same file: its inode, its compression, or a related name
+while the original has left. Equal bytes
 without such evidence, and equal rows in other bytes, are a doubt that only the user can decide.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Iterator
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -16,6 +18,7 @@ from laminar.flow.connectors.watching.lanes import inode_of, missing_since, rows
 from laminar.flow.connectors.watching.ledger import UNCOMPRESSED, Ledger, Record
 from laminar.flow.connectors.watching.names import (
     is_compressed,
+    is_derived,
     namesake,
     originals,
     uncompressed,
@@ -26,12 +29,16 @@ from laminar.io.hive import keys_of
 from laminar.io.location import below
 from laminar.io.read.sources import COMPRESSED
 from laminar.state.snapshot import Json
+from laminar.support.birth_time import birth_ns
 from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 
 OnRepeat: TypeAlias = Literal["fail", "read", "skip"]
 
 REMEDY: Final = 'pass on_repeat="skip" to flow.folder to skip it, or on_repeat="read" to read it'
+
+COPY_GRACE_S: Final = 10.0
+"""How long a continuous job waits for the original of a new copy to be deleted or emptied."""
 
 
 class Match(NamedTuple):
@@ -52,6 +59,8 @@ class Verdict(NamedTuple):
     """Without a match, the records whose rows the file may have in other bytes."""
     waits: bool = False
     """Whether its rows are being read under another name."""
+    doubt: str = ""
+    """Without a match, why the file may still repeat rows."""
 
     def unsampled_doubt(self, name: str) -> str:
         """Releases up to 0.7 sampled no rows, so any change to their files may repeat some."""
@@ -72,22 +81,30 @@ class Repeats:
         if self._is_second_link(name, version):
             return Verdict(waits=True)
         earlier_names = originals(name)
+        if is_compressed(name):
+            earlier_names += self._ledger.namesakes(uncompressed(name))
         own = [*filter(_has_rows, self._ledger.records(name))]
         related = [record for other in earlier_names for record in self._ledger.records(other)]
         found = self._matches(name, version, [*own, *related], earlier_names)
         matches = tuple(sorted(found, key=_coverage, reverse=True))
         if matches and matches[0].is_whole:
             return Verdict(matches)
-        present = (other for other in earlier_names if other in self._watcher)
-        if any(is_start_of(self._place(name), self._place(other)) for other in present):
-            return Verdict(waits=True)
+        for other in filter(self._watcher.__contains__, earlier_names):
+            if not is_start_of(self._place(name), self._place(other)):
+                continue
+            is_young = abs(time.time() - version[1] / 1e9) < COPY_GRACE_S
+            if is_derived(name, other) or (is_young and self._ledger.is_continuous):
+                return Verdict(waits=True)
+            if not matches and self._watcher.stamp(other)[0] == version[0]:
+                return Verdict(doubt=f"has the same content as {other}")
         if matches:
             return Verdict(matches)
         suspects = [record for record in own[:1] if not self._is_elsewhere(record, version)]
         suspects += filter(self._ledger.has_departed, related)
-        if not is_compressed(name) and self._watcher.format_of(name) in ("csv", "json"):
+        if self._watcher.format_of(name) in ("csv", "json"):
+            packed = {uncompressed(name) + end for end in COMPRESSED} - {name}
             suspects += (
-                record for end in COMPRESSED for record in self._ledger.records(name + end)
+                record for other in sorted(packed) for record in self._ledger.records(other)
             )
         return Verdict(suspects=tuple(record for record in suspects if _has_rows(record)))
 
@@ -148,22 +165,34 @@ class Repeats:
     ) -> str | None:
         """Empty if the file is that of ``record``; None if their content is equal by chance."""
         has_time = record.version[1] == version[1]
-        # A new file often gets the inode of a deleted one, so the inode alone shows nothing.
         is_renamed = 0 != inode_of(version) == inode_of(record.version) and (
-            has_time or not is_whole
+            has_time or not (is_whole or self._is_newer_file(name, record))
         )
         if record.name == name:
-            is_same = record.is_latest and (has_time or missing_since(record.version) is None)
-            return "" if is_same or not is_whole else "is back with content that was read"
+            is_there = has_time or not is_whole or missing_since(record.version) is None
+            return "" if record.is_latest and is_there else "is back with content that was read"
         if keys_of(name) != keys_of(record.name):
             return f"was read as {record.name}, with other partition values" if is_renamed else None
-        if is_named or is_renamed:
+        if is_renamed or (is_named and is_derived(name, record.name)):
             return ""
+        if is_named:
+            return None if self._still_has(record) else ""
         if not self._ledger.has_departed(record):
             return None
         if has_time or is_compressed(name) != is_compressed(record.name):
             return ""
         return f"has the content of {record.name}, which was read and is gone"
+
+    def _is_newer_file(self, name: str, record: Record) -> bool:
+        """A new file often gets the inode of a deleted one, so the inode alone shows nothing."""
+        return bool((birth_ns(self._place(name)) or 0) > record.version[1])
+
+    def _still_has(self, record: Record) -> bool:
+        """Whether the content of ``record`` is still under its name, perhaps with more rows."""
+        if not self._ledger.has_departed(record):
+            return True
+        is_there = record.name in self._watcher
+        return is_there and starts_with(self._place(record.name), record.version)
 
     def _is_elsewhere(self, record: Record, version: Json) -> bool:
         """Whether the file of ``record`` has another name now, so ``version`` is another."""
@@ -190,7 +219,7 @@ class Repeats:
 
 def may_repeat(place: str, doubt: str, *, is_movable: bool = True) -> InputError:
     """The error for a file, table or commit that is left to the user."""
-    move = "move it out of the folder, or " if is_movable else ""
+    move = "move it back or out of the folder, or " if is_movable else ""
     return InputError(f"{without_secrets(place)} {doubt}, so its rows may repeat: {move}{REMEDY}")
 
 

@@ -7,8 +7,9 @@ which every file needs. All rows are hashed only if a file replaces one that was
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, lru_cache
+from itertools import islice
 from typing import Any, Final
 
 import pyarrow as pa
@@ -27,8 +28,11 @@ _SEPARATOR: Final = b"\x1f"
 _JOIN: Final = pc.JoinOptions("replace", "")
 
 
-def sample_of_rows(first: pa.RecordBatch, last: pa.RecordBatch) -> str:
-    """The sample of a file with these first and last batches. It starts with the first row."""
+def sample_of_rows(first: pa.RecordBatch, last: pa.RecordBatch, columns: Sequence[str]) -> str:
+    """The sample of a file with these first and last batches.
+
+    It starts with the first row, and ends with the names of the file's ``columns``.
+    """
     parts = [(first, ROWS)] if first is last else [(first, ROWS // 2), (last, ROWS // 2)]
     sample = ""
     for batch, count in parts:
@@ -38,7 +42,16 @@ def sample_of_rows(first: pa.RecordBatch, last: pa.RecordBatch) -> str:
             # Unlike take(), slices work for every type.
             rows = concat([batch.slice(start, 1) for start in starts])
         sample += "".join(_hashes(rows))
-    return sample
+    return sample + _hash_of_names(columns)
+
+
+def has_columns(sample: str, columns: Sequence[str]) -> bool:
+    """Whether ``sample`` is of a file with these columns."""
+    return _hash_of_names(columns) in sample
+
+
+def _hash_of_names(columns: Sequence[str]) -> str:
+    return xxhash.xxh3_64_hexdigest(ascii(sorted(columns)).encode())[:DIGITS]
 
 
 def has_sampled_row(batches: Iterable[pa.RecordBatch], sample: str) -> bool:
@@ -49,13 +62,18 @@ def has_sampled_row(batches: Iterable[pa.RecordBatch], sample: str) -> bool:
 
 def _hashes(batch: pa.RecordBatch) -> list[str]:
     """Trailing nulls count for nothing, because a column that other files add is null here."""
-    columns = map(batch.column, range(min(COLUMNS_MAX, batch.num_columns)))
+    columns = islice(_flattened(map(batch.column, range(batch.num_columns))), COLUMNS_MAX)
     texts = [text for text in map(_as_text, columns) if text is not None]
     rows: list[Any] = [b""] * len(batch)
     if texts:
         joined: Any = pc.call_function("binary_join_element_wise", [*texts, _separator()], _JOIN)
         rows = joined.to_pylist()
     return [xxhash.xxh3_64_hexdigest(row.rstrip(_SEPARATOR))[:DIGITS] for row in rows]
+
+
+def _flattened(columns: Iterable[Any]) -> Iterator[Any]:
+    for column in columns:
+        yield from _flattened(column.flatten()) if pa.types.is_struct(column.type) else [column]
 
 
 @cache

@@ -74,7 +74,7 @@ RETRY_INTERVAL_S: Final = 1.0
 
 REMOTE_POLL_INTERVAL_S: Final = 1.0
 PAUSE_PER_LISTING: Final = 10
-"""After a remote listing, a worker pauses this many times as long as the listing took."""
+"""After a remote listing, or files that have grown, a worker pauses this many times as long."""
 PAUSE_S_MAX: Final = 120.0
 
 _log = logging.getLogger(__name__)
@@ -329,9 +329,11 @@ class _Reading:
             if self._folder.available is None and self._opener.abandon_if_rotated():
                 return False
             raise
+        pause_s = min(PAUSE_S_MAX, PAUSE_PER_LISTING * (time.thread_time() - began))
         if backlog and all(file.name in self._opener.unfinished for file in backlog):
-            pause_s = min(PAUSE_S_MAX, PAUSE_PER_LISTING * (time.thread_time() - began))
             self._retry_at = time.monotonic() + max(RETRY_INTERVAL_S, pause_s)
+        if backlog and all(file.content for file in backlog):  # they were parsed from their start
+            self._due_at = max(self._due_at, time.monotonic() + pause_s)
         return True
 
     def _holding_watermark(self, lane: Lane) -> Item:
@@ -353,7 +355,7 @@ class _Reading:
         for lane in self._lanes.values():
             lane.review_tables(tables, int(time.time()))
         handover = self._opener.handover
-        self._ledger.update(needs_checkpoint=bool(backlog) or handover.needs_checkpoint)
+        self._ledger.update(changed, needs_checkpoint=bool(backlog) or handover.needs_checkpoint)
         handover.confirm()
         self._opener.waiting = changed
         if self._folder.is_remote and self._kept.schema:  # spares requests for old objects
