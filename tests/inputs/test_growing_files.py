@@ -382,16 +382,17 @@ def next_run(stream, **options):
 
 
 def replace(name, text):
+    time.sleep(0.02)  # the clock of files is coarse
     append(".new", text)
-    os.utime("in/.new", ns=(0, time.time_ns()))
     Path("in/.new").rename(Path("in", name))
 
 
 @pytest.mark.parametrize("workers", [1, 3])
 def test_files_with_related_names_and_equal_first_rows_are_independent(workers):
-    for name, ids in (("a.csv", "12"), ("a_north.csv", "1"), ("a_south.csv", "122")):
+    for name, ids in (("a.csv", "12"), ("a_north.csv", "11"), ("a_south.csv", "13")):
         append(name, "\n".join(["id", *ids, ""]))
-    assert sorted(scheduled(workers).ids()) == [1, 1, 1, 2, 2, 2]
+    append("done/a.csv.gz", gzip.compress(b"id\n1\n4\n"))
+    assert sorted(scheduled(workers).ids()) == [1, 1, 1, 1, 1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(("choice", "expected"), [("read", [1]), ("skip", [])])
@@ -400,9 +401,36 @@ def test_an_equal_file_with_a_related_name_is_left_to_the_user(choice, expected)
     stream = scheduled()
     assert stream.ids() == [1]
     append("done/a.csv", "id\n1\n")
-    with pytest.raises(InputError, match=r"has the same content as a\.csv"):
+    with pytest.raises(InputError, match=r"has the content of a\.csv"):
         next_run(stream)
     assert next_run(stream, on_repeat=choice) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "original"),
+    [
+        ("a-2.csv", "kept"),
+        ("a-2.csv", "grown"),
+        ("a-2.csv", "long gone"),
+        ("done/a.csv.gz", "kept"),
+    ],
+)
+def test_a_related_file_that_shares_the_start_of_another_is_left_to_the_user(name, original):
+    append("a.csv", "id\n1\n")
+    stream = scheduled()
+    assert stream.ids() == [1]
+    if original == "long gone":
+        Path("in/a.csv").rename("away.csv")
+        assert next_run(stream) == []
+    elif original == "grown":
+        append("a.csv", "2\n3\n")
+        assert next_run(stream) == [2, 3]
+    content = b"id\n1\n2\n"
+    append(name, gzip.compress(content) if name.endswith(".gz") else content)
+    os.utime(f"in/{name}", (0, time.time() + 5))
+    with pytest.raises(InputError, match=r"has the content of a\.csv"):
+        next_run(stream)
+    assert next_run(stream, on_repeat="read") == [1, 2]
 
 
 def test_a_new_file_with_the_inode_of_a_deleted_one_is_no_continuation():
@@ -478,6 +506,9 @@ def test_a_replacement_is_compared_by_its_columns_and_nested_fields():
     replace("b.csv", "id,note\n1,x\n2,x\n")
     with pytest.raises(InputError, match="with other columns"):
         next_run(stream)
+    Path("in/b.csv").rename("in/done/other.txt")
+    append("b-2.csv", "id,note\n3,x\n")
+    assert next_run(stream) == [3]
 
 
 def test_names_of_rotated_files_and_copies():

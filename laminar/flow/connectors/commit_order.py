@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
-from functools import partial
-from itertools import groupby
+from functools import cache, partial
+from itertools import chain, groupby
 
 from laminar.errors import InputError
 from laminar.io.read.discovery import table_at
@@ -34,10 +35,15 @@ def in_commit_order(
     """``files`` are listed input by input. Those whose commit is unknown come first in theirs."""
     if all(file.schema is None or file.is_empty_table for file in files):
         return list(files)
-    tables = dict.fromkeys(filter(None, (table_of(given, Kinds()) for given in inputs)))
     owners: dict[str, str] = {}
     orders: dict[str, tuple[int, ...]] = {}
-    for kind, table in tables:
+    # A table may also be below an input. The generator skips the files of tables found so far.
+    others = (file for file in files if file.schema is not None and file.name not in owners)
+    places, opened = chain(inputs, (os.path.dirname(file.name) for file in others)), set()
+    for kind, table in filter(None, map(cache(partial(table_of, kinds=Kinds())), places)):
+        if table in opened:
+            continue
+        opened.add(table)
         log = open_log(kind, table, "")
         snapshot = guarded(kind, table, partial(log.snapshot, log.latest))
         owners |= {file.name: table for file in snapshot}

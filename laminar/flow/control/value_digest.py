@@ -182,8 +182,6 @@ class _Walk:
             yield self._add([value.fget])
         elif isinstance(value, np.ufunc):
             yield value.__name__
-        elif isinstance(value, RawConfigParser | SectionProxy):
-            yield self._add_named(dict(value))
         elif isinstance(value, re.Pattern):
             yield self._add([value.pattern, value.flags])
         elif isinstance(value, pc.Expression):
@@ -308,13 +306,17 @@ def _values_of(array: Any) -> object:
 
 
 def _data_of(value: Any) -> list[object] | None:
-    """The content of an array, a table or a data frame; None for other values."""
+    """The content of an array, a table, a data frame or a configuration; None for other values."""
     if isinstance(value, pa.Table | pa.RecordBatch):
         return [value.schema.names, *value.columns]
     if isinstance(value, pa.Scalar):
         return [pa.array([value], value.type)]
     if isinstance(value, pa.Array | pa.ChunkedArray):
         return [value.type, _values_of(value)]
+    if isinstance(value, RawConfigParser):
+        return [dict(value)]
+    if isinstance(value, SectionProxy):  # interpolation fails for options that are formats
+        return [dict(value.parser.items(value.name, raw=True))]
     if isinstance(value, np.ndarray):
         return [value.tolist()]
     library, kind = type(value).__module__.partition(".")[0], type(value).__name__

@@ -154,7 +154,7 @@ def test_each_edit_is_noticed_and_nothing_else(runtime, monkeypatch):
         "{(n, 'a'): [n * N] for n in range(20_000)}",
         "{'a': N}.get",
         "[0, np.floor, np.ceil][N]",
-        "__import__('configparser').ConfigParser({'a': 'N'})",
+        "__import__('configparser').ConfigParser({'a': 'N', 'format': '%(message)s'})",
         "functools.partial(max, N)",
         "(cycle := [N], cycle.append(cycle))",
     ],

@@ -114,6 +114,18 @@ def test_files_of_a_compacted_table_need_another_order(target, tmp_path):
     assert target.rows() == [(1, 2)]
 
 
+@slow
+@on("sqlite")
+def test_an_overwritten_table_below_the_input_has_the_order_of_its_commits(target, tmp_path):
+    for number in range(8):
+        rows = pa.table({"k": [1], "v": [number]})
+        deltalake.write_deltalake(
+            tmp_path / "in/t", rows, mode="append" if number > 1 else "overwrite"
+        )
+    run(flow.read(flow.files(tmp_path / "in")).write(target.sink(key="k")), tmp_path)
+    assert target.rows() == [(1, 7)]
+
+
 def test_a_running_aggregate_cannot_be_part_of_the_key():
     totals = flow.read(flow.batches(iter)).key_by("k").aggregate(n="count")
     with pytest.raises(ConfigError, match="each update would add a row"):

@@ -17,14 +17,7 @@ from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.file_rows import FileRows
 from laminar.flow.connectors.watching.file_typing import SAMPLED_FILES_MAX, FileTyping
 from laminar.flow.connectors.watching.handover import Handover
-from laminar.flow.connectors.watching.lanes import (
-    Lane,
-    UnreadFile,
-    inode_of,
-    rows_of,
-    sample_of,
-    with_rows,
-)
+from laminar.flow.connectors.watching.lanes import Lane, UnreadFile, rows_of, sample_of, with_rows
 from laminar.flow.connectors.watching.last_line import complete_bytes
 from laminar.flow.connectors.watching.ledger import Ledger
 from laminar.flow.connectors.watching.names import is_compressed
@@ -224,8 +217,8 @@ class FileOpener:
             if self._on_repeat == "fail" and opened and any(True for _ in opened.batches):
                 raise may_repeat(self._location(file), doubt)
             return opened
-        is_replaced = read[1] != version[1] and inode_of(read) != (inode_of(version) or None)
-        if is_whole and origin == file.name and is_replaced and self._on_repeat == "read":
+        is_redated = is_whole and origin == file.name and read[1] != version[1]
+        if is_redated and self._on_repeat == "read" and self._repeats.is_newer_file(origin, read):
             return self._typed(file, source, version, may_add_columns)  # an equal delivery
         if is_whole:
             if origin != file.name:
@@ -270,8 +263,8 @@ class FileOpener:
         if not (sample and isinstance(rows, FileRows)):
             return ""
         earlier = verdict.suspects[0].name
-        if rows.columns and not has_columns(sample, rows.columns):
-            return f"replaces {earlier} with other columns, which cannot be compared"
+        if earlier == name and rows.columns and not has_columns(sample, rows.columns):
+            return "was replaced with other columns, which cannot be compared"
         if has_sampled_row(rows.all(), sample):
             return f"has rows that were read from {earlier}, but does not just add rows to its end"
         return ""

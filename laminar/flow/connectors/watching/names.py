@@ -36,11 +36,11 @@ def namesake(name: str) -> tuple[str, ...]:
 
 
 def is_derived(name: str, original: str) -> bool:
-    """Whether ``name``, which extends ``original``, is what compression or rotation make of it.
+    """Whether ``name`` is what compression or rotation make of ``original``.
 
     Other names may be those of independent files, such as ``votes_north.csv`` and ``votes.csv``.
     """
-    return is_compressed(name) != is_compressed(original) or unrotated(name) != name
+    return uncompressed(original) in (uncompressed(name), uncompressed(unrotated(name)))
 
 
 def originals(name: str) -> list[str]:

@@ -1,8 +1,8 @@
 """Decides which rows of a new or changed file were read before.
 
 Invariant: rows are skipped only if the file starts with the very bytes that were read, and
-something else shows that it is the same file: its inode, its compression, or a related name
-while the original has left. Equal bytes
+something else shows that it is the same file: its inode, its compression or rotation, or a
+related name that it had when the original left. Equal bytes
 without such evidence, and equal rows in other bytes, are a doubt that only the user can decide.
 """
 
@@ -87,16 +87,17 @@ class Repeats:
         related = [record for other in earlier_names for record in self._ledger.records(other)]
         found = self._matches(name, version, [*own, *related], earlier_names)
         matches = tuple(sorted(found, key=_coverage, reverse=True))
-        if matches and matches[0].is_whole:
+        if matches and matches[0].is_whole and not matches[0].doubt:
             return Verdict(matches)
         for other in filter(self._watcher.__contains__, earlier_names):
-            if not is_start_of(self._place(name), self._place(other)):
-                continue
-            is_young = abs(time.time() - version[1] / 1e9) < COPY_GRACE_S
-            if is_derived(name, other) or (is_young and self._ledger.is_continuous):
-                return Verdict(waits=True)
-            if not matches and self._watcher.stamp(other)[0] == version[0]:
-                return Verdict(doubt=f"has the same content as {other}")
+            copy, original = self._place(name), self._place(other)
+            if is_start_of(copy, original):
+                is_packed = is_compressed(name) > is_compressed(other) and is_start_of(
+                    original, copy
+                )
+                is_young = abs(time.time() - version[1] / 1e9) < COPY_GRACE_S
+                waits = is_derived(name, other) or (is_young and self._ledger.is_continuous)
+                return Verdict(waits=waits or is_packed, doubt=f"has the content of {other}")
         if matches:
             return Verdict(matches)
         suspects = [record for record in own[:1] if not self._is_elsewhere(record, version)]
@@ -107,6 +108,10 @@ class Repeats:
                 record for other in sorted(packed) for record in self._ledger.records(other)
             )
         return Verdict(suspects=tuple(record for record in suspects if _has_rows(record)))
+
+    def is_newer_file(self, name: str, read: Json) -> bool:
+        """Whether a file was created after the version ``read``, whose inode it may have got."""
+        return is_uri(self._root) or bool((birth_ns(self._place(name)) or 0) > read[1])
 
     def predates_rotated_names(self, name: str, version: Json) -> bool:
         """Whether releases up to 0.7, which ignored such names, have left this file behind."""
@@ -166,26 +171,29 @@ class Repeats:
         """Empty if the file is that of ``record``; None if their content is equal by chance."""
         has_time = record.version[1] == version[1]
         is_renamed = 0 != inode_of(version) == inode_of(record.version) and (
-            has_time or not (is_whole or self._is_newer_file(name, record))
+            has_time or not (is_whole or self.is_newer_file(name, record.version))
         )
+        missing_s = missing_since(record.version)
         if record.name == name:
-            is_there = has_time or not is_whole or missing_since(record.version) is None
+            is_there = has_time or not is_whole or missing_s is None
             return "" if record.is_latest and is_there else "is back with content that was read"
         if keys_of(name) != keys_of(record.name):
             return f"was read as {record.name}, with other partition values" if is_renamed else None
         if is_renamed or (is_named and is_derived(name, record.name)):
             return ""
+        is_packed = is_compressed(name) != is_compressed(record.name)
         if is_named:
-            return None if self._still_has(record) else ""
+            if is_whole and is_packed:
+                return ""
+            if self._still_has(record):
+                return f"has the content of {record.name}"
+            if missing_s is None or version[1] // 10**9 <= missing_s:  # it was moved here
+                return ""
         if not self._ledger.has_departed(record):
             return None
-        if has_time or is_compressed(name) != is_compressed(record.name):
+        if has_time or is_packed:
             return ""
         return f"has the content of {record.name}, which was read and is gone"
-
-    def _is_newer_file(self, name: str, record: Record) -> bool:
-        """A new file often gets the inode of a deleted one, so the inode alone shows nothing."""
-        return bool((birth_ns(self._place(name)) or 0) > record.version[1])
 
     def _still_has(self, record: Record) -> bool:
         """Whether the content of ``record`` is still under its name, perhaps with more rows."""

@@ -58,7 +58,7 @@ class DeltaLog:
         for number, actions in zip(numbers, side_by_side(self._actions, numbers), strict=True):
             if actions is None:
                 break
-            if not any("remove" in action for action in actions):
+            if _is_overwrite(actions) or not any("remove" in action for action in actions):
                 orders |= dict.fromkeys(self._added(actions), (number,))
         return orders
 
@@ -165,6 +165,13 @@ class DeltaLog:
             return file and file.fingerprint()
         status = os.stat(os.path.join(self._table, DELTA_LOG))
         return status.st_ino, status.st_ctime_ns
+
+
+def _is_overwrite(actions: list[dict[str, Any]]) -> bool:
+    """Whether a commit replaces files without copying any of their rows, as a predicate would."""
+    info: dict[str, Any] = next(filter(None, (action.get("commitInfo") for action in actions)), {})
+    predicate = (info.get("operationParameters") or {}).get("predicate")
+    return info.get("operation") == "WRITE" and not predicate
 
 
 def _checksum(file: InputFile) -> int:
