@@ -18,7 +18,7 @@ import pytest
 from deltalake import CommitProperties, DeltaTable, Transaction, write_deltalake
 
 from laminar import flow
-from laminar.errors import InputError
+from laminar.errors import InputError, OutputError
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.watching import file_filter, lanes, remote_watcher
 from laminar.flow.connectors.watching import source as watching
@@ -270,7 +270,7 @@ def test_a_watched_prefix_may_be_inside_a_parquet_sink(bucket, tmp_path):
     assert pq.read_table(pa.BufferReader(content)).to_pylist() == [{"id": 1}]
 
 
-def test_hosts_with_equal_jobs_and_store_paths_share_a_table(bucket, tmp_path, monkeypatch):
+def test_hosts_with_equal_jobs_share_a_table_under_different_names(bucket, tmp_path, monkeypatch):
     mounted = tmp_path / "mounted"
     job = flow.read(flow.folder(mounted / "in")).write(flow.delta(f"{bucket.uri}/t"))
     for number, host in enumerate(["eu", "us", "eu", "restarted-eu"]):
@@ -279,9 +279,13 @@ def test_hosts_with_equal_jobs_and_store_paths_share_a_table(bucket, tmp_path, m
         monkeypatch.chdir(disk.rename(mounted))
         Path(f"in/{number}.csv").write_text(f"id\n{number}\n")
         with patch("platform.node", return_value=host):
-            flow.run(job, workers=1, available_now=True, on_event=notes.append)
+            if host == "us":  # under the same name, it could be "eu" after the loss of its store
+                with pytest.raises(OutputError, match="another job, give it another name"):
+                    flow.run(job, workers=1, available_now=True)
+            name = "us" if host == "us" else "job"
+            flow.run(job, name=name, workers=1, available_now=True, on_event=notes.append)
         mounted.rename(disk)
-        assert ("same name and sources" in "".join(notes)) == (host != "eu")
+        assert "warning" not in "".join(notes)
     assert sorted(pa.table(bucket.delta("t").scan())["id"].to_pylist()) == [0, 1, 2, 3]
 
 
