@@ -380,6 +380,10 @@ class OutputCheck:
         """Whether the store has this :meth:`marker`."""
         return marker in self.run.store.names(marker)
 
+    def location_of(self, marker: str) -> str:
+        """Where the user creates a marker of the store."""
+        return f"{str(self.run.store).rstrip('/')}/{marker}"
+
     def _remember(self, commit: CommitId) -> None:
         """Record a commit of the output that the job continues after, but has no receipt for."""
 

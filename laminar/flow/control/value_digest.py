@@ -48,6 +48,7 @@ from laminar.flow.control.code_text import imported_sources, text_of
 from laminar.flow.control.traits import target_of
 from laminar.hosting.user_modules import is_users_file
 from laminar.io.conversion.exact import is_number
+from laminar.support.libraries import library_of
 from laminar.support.redaction import without_secrets
 
 ITEMS_MAX: Final = 10_000
@@ -319,7 +320,7 @@ def _data_of(value: Any) -> list[object] | None:
         return [dict(value.parser.items(value.name, raw=True))]
     if isinstance(value, np.ndarray):
         return [value.tolist()]
-    library, kind = type(value).__module__.partition(".")[0], type(value).__name__
+    library, kind = library_of(type(value)), type(value).__name__
     if library not in ("pandas", "polars"):
         return None
     index = [value.index.to_numpy()] if kind != "Expr" and hasattr(value, "index") else []

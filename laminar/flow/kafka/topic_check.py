@@ -50,7 +50,7 @@ class TopicCheck:
             return False
         marker = check.marker("accepted", expected.commit)
         if not check.has_marker(marker):
-            raise check.lacks_rows(self, f"{str(check.run.store).rstrip('/')}/{marker}", cause)
+            raise check.lacks_rows(self, check.location_of(marker), cause)
         return True
 
     def _has_commit(self, identity: str, expected: Receipt) -> bool:

@@ -19,6 +19,7 @@ from laminar.flow.operators.times import (
     END_OF_TIME,
     FINITE_US,
     TICKS_PER_SECOND,
+    are_finite,
     times_of,
 )
 from laminar.state.keyed_state import KeyedState
@@ -106,11 +107,11 @@ class Operator(ABC):
     def _report_late(self, rows: pa.RecordBatch, times: Ints) -> None:
         if not rows.num_rows:
             return
-        earliest = int(times.min())
-        if earliest < -FINITE_US or times.max() >= FINITE_US:
-            self.late.append(LateRows(rows, None, 0))
-        else:
+        if are_finite(times).all():
+            earliest = int(times.min())
             self.late.append(LateRows(rows, earliest, self.watermark - self._deadline(earliest)))
+        else:
+            self.late.append(LateRows(rows, None, 0))
 
     def _deadline(self, time: int) -> int:
         """The last watermark at which a row of ``time`` is not late."""

@@ -27,7 +27,7 @@ from laminar.flow.operators.grouping import (
     with_column,
 )
 from laminar.flow.operators.row_buffer import Match
-from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, FINITE_US, times_of
+from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME, are_finite, times_of
 from laminar.flow.steps import Join
 from laminar.partition.gather import array_of, gather_rows, valid_rows
 
@@ -166,7 +166,7 @@ class AsofJoin(_Join):
         # A late version has missed the rows that were emitted, but applies to the others.
         times = self._right.times(batch)
         batch, has_key = self._stored(side, batch)
-        self._right.add(where(batch, has_key & (times >= -FINITE_US) & (times < FINITE_US)))
+        self._right.add(where(batch, has_key & are_finite(times)))
         return ()
 
     def fire(self) -> Batches:

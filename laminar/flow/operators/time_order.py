@@ -16,7 +16,7 @@ from laminar.errors import ConfigError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import integers, joined, where, with_column
 from laminar.flow.operators.held_rows import HeldRows
-from laminar.flow.operators.times import BEGIN_OF_TIME, FINITE_US, has_times, times_of, timestamps
+from laminar.flow.operators.times import BEGIN_OF_TIME, are_finite, has_times, times_of, timestamps
 
 HELD: Final = "held-log"
 """The name of the state with the rows that wait."""
@@ -57,7 +57,7 @@ class InTimeOrder(Operator):
                 "before key_by if the order does not matter"
             )
         times = times_of(batch, self._time)
-        is_finite = (times >= -FINITE_US) & (times < FINITE_US)
+        is_finite = are_finite(times)
         keep = is_finite & (times >= self.watermark)
         if not keep.all():
             is_late = ~keep

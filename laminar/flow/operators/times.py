@@ -8,7 +8,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import InputError
-from laminar.flow.operators.grouping import Ints, column, integers
+from laminar.flow.operators.grouping import Flags, Ints, column, integers
 from laminar.partition.gather import array_of, valid_rows
 
 BEGIN_OF_TIME: Final = -(2**63)
@@ -56,6 +56,11 @@ class Instants(NamedTuple):
         if nanos or self.nanos is None:
             return self.floor(nanos=nanos)
         return self.micros + (self.nanos > 0)
+
+
+def are_finite(times: Ints) -> Flags:
+    """Which of ``times`` stand neither for infinity nor for a null."""
+    return (times >= -FINITE_US) & (times < FINITE_US)
 
 
 def has_times(batch: pa.RecordBatch, name: str) -> bool:

@@ -38,7 +38,7 @@ class RecordingTable(SharedOutput):
         marker = backlog.marker(applied.id, recorded)
         if recorded < applied.id:
             cause = "the table is missing, or an older copy"
-            raise check.lacks_rows(self, f"{str(run.store).rstrip('/')}/{marker}", cause)
+            raise check.lacks_rows(self, check.location_of(marker), cause)
         if recorded <= run.history.newest:  # else check_shared has required it
             check.require_consent(self)
         run.writes.append(partial(run.store.create, marker, b""))

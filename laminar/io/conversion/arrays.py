@@ -161,3 +161,9 @@ def flatten(array: Any) -> tuple[Any, Any]:
 def is_binary(kind: Any) -> bool:
     """Whether ``kind`` is a binary type of variable or fixed length."""
     return is_bytes(kind) or pa.types.is_fixed_size_binary(kind)
+
+
+def concat_text(*parts: Any) -> Any:
+    """Concatenate the text of columns and constants, row by row."""
+    texts = [pa.scalar(part) if isinstance(part, str) else part for part in (*parts, "")]
+    return pc.binary_join_element_wise(*(text.cast(pa.large_string()) for text in texts))

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.io.conversion.arrays import (
+    concat_text,
     flatten,
     in_field,
     is_binary,
@@ -36,11 +37,6 @@ def encode(batch: pa.RecordBatch) -> Any:
     return _objects(batch.schema.names, batch.columns, len(batch)).cast(pa.large_binary())
 
 
-def _concat(*parts: Any) -> Any:
-    texts = (pa.scalar(part, _TEXT) if isinstance(part, str) else part for part in (*parts, ""))
-    return _arrow.binary_join_element_wise(*texts)
-
-
 def _objects(names: list[str], columns: list[Any], rows: int) -> Any:
     if len(set(names)) < len(names):
         raise ValueError(f"the names of a JSON object must be distinct, got {names}")
@@ -54,7 +50,7 @@ def _objects(names: list[str], columns: list[Any], rows: int) -> Any:
         separator = "," if parts else ""
         with in_field(name):
             parts += [f"{separator}{json.dumps(name, ensure_ascii=False)}:", _text(column)]
-    return _concat("{", *parts, "}") if parts else pa.array(["{}"] * rows, _TEXT)
+    return concat_text("{", *parts, "}") if parts else pa.array(["{}"] * rows, _TEXT)
 
 
 def _for_polars(array: Any) -> Any:
@@ -85,11 +81,13 @@ def _text(array: Any) -> Any:
         return _objects([field.name for field in kind], array.flatten(), len(array))
     if is_list(kind):
         lengths, items = flatten(array)
-        return _concat("[", _joined(lengths, _text(items)), "]")
+        return concat_text("[", _joined(lengths, _text(items)), "]")
     if pa.types.is_map(kind):
         lengths, entries = flatten(array)
         keys = _text(convert(entries.field(0), _TEXT))
-        return _concat("{", _joined(lengths, _concat(keys, ":", _text(entries.field(1)))), "}")
+        return concat_text(
+            "{", _joined(lengths, concat_text(keys, ":", _text(entries.field(1)))), "}"
+        )
     return _leaf(array)
 
 

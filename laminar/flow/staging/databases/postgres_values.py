@@ -17,7 +17,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.flow.staging.databases.values import each_as_text, joined, kind_of, portable
+from laminar.flow.staging.databases.values import each_as_text, kind_of, portable
+from laminar.io.conversion.arrays import concat_text
 from laminar.io.conversion.cast import cast
 from laminar.io.conversion.exact import check_numbers, exactly
 from laminar.io.conversion.messages import convert
@@ -158,8 +159,8 @@ def _date(values: Any, column: ColumnType) -> Any:
 def _timestamp(values: Any, column: ColumnType) -> Any:
     """With a zone in the text, the time zone of the session does not matter."""
     wanted = pa.timestamp("us", "UTC" if column.name.endswith("with time zone") else None)
-    is_text = _require(values, column, *_MOMENTS) == "text"
-    values = convert(values, wanted) if is_text else values.cast(wanted)
+    kind = _require(values, column, *_MOMENTS)
+    values = convert(values, wanted) if kind == "text" else values.cast(wanted)
     _check_multiples(values, column, _step_us(column))
     return values
 
@@ -192,7 +193,7 @@ def _time(values: Any, column: ColumnType) -> Any:
         return pc.replace_substring_regex(values, r"^([\d:.]+)$", r"\1Z")
     values = convert(values, pa.time64("us"))
     _check_multiples(values, column, _step_us(column))
-    return joined(_as_text(values), "Z") if has_zone else values
+    return concat_text(_as_text(values), "Z") if has_zone else values
 
 
 def _interval(values: Any, column: ColumnType) -> Any:
@@ -206,11 +207,11 @@ def _interval(values: Any, column: ColumnType) -> Any:
     _check_multiples(values, column, _FIELDS_US.get(last_field, _step_us(column)))
     counts = values.cast(pa.int64())
     if last_field == "day":
-        return joined(pc.divide(counts, _DAY_US), " days")
+        return concat_text(pc.divide(counts, _DAY_US), " days")
     # Before PostgreSQL 15, each number must fit 32 bits.
     minutes = pc.divide(counts, _MINUTE_US)
     rest = pc.subtract(counts, pc.multiply(minutes, _MINUTE_US))
-    return joined(minutes, " minutes ", rest, " microseconds")
+    return concat_text(minutes, " minutes ", rest, " microseconds")
 
 
 def _check_unlimited(column: ColumnType) -> None:
@@ -268,19 +269,19 @@ def _array_literals(lists: Any, column: ColumnType) -> Any:
     else:
         texts = encoded(items, column._replace(declared=column.declared.rstrip("[]")))
         escaped = pc.replace_substring_regex(texts.cast(pa.large_string()), r'["\\]', r"\\\0")
-        texts = joined('"', escaped, '"')
+        texts = concat_text('"', escaped, '"')
     lengths = lists.value_lengths().fill_null(0).to_numpy()
     offsets = pa.array(np.append(0, np.cumsum(lengths, dtype=np.int64)))
     build: Any = pa.LargeListArray.from_arrays
     elements = build(offsets, texts.fill_null("NULL"), mask=lists.is_null())
-    return joined("{", pc.binary_join(elements, pa.scalar(",", pa.large_string())), "}")
+    return concat_text("{", pc.binary_join(elements, pa.scalar(",", pa.large_string())), "}")
 
 
 def _as_text(values: Any) -> Any:
     kind = _kind(values)
     values = portable(values, kind)
     if kind == "duration":
-        return joined(values.cast(pa.int64()), " microseconds")
+        return concat_text(values.cast(pa.int64()), " microseconds")
     return values.cast(pa.large_string())
 
 

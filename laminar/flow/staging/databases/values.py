@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from laminar.errors import OutputError
 from laminar.flow.staging.changes import check_years
+from laminar.io.conversion.arrays import concat_text
 from laminar.io.nested import is_bytes, is_list, is_text, storage
 
 _TYPES: Final = pa.types
@@ -63,16 +63,10 @@ def portable(values: Any, kind: str) -> Any:
         values = values.cast(_EXACT[kind])
     check_years(values)
     if has_zone:
-        return joined(values, "Z")
+        return concat_text(values, "Z")
     if kind in ("boolean", "integer", "float", "duration"):
         return values.cast(pa.float32()) if values.type == pa.float16() else values
     return values.cast(pa.large_binary() if kind == "bytes" else pa.large_string())
-
-
-def joined(*parts: Any) -> Any:
-    """Concatenate the text of columns and constants, row by row."""
-    texts = [pa.scalar(part) if isinstance(part, str) else part for part in (*parts, "")]
-    return pc.binary_join_element_wise(*(text.cast(pa.large_string()) for text in texts))
 
 
 def each_as_text(values: Any, text_of: Callable[[Any], str]) -> Any:
