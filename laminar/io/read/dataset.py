@@ -87,6 +87,19 @@ def _settle_names_and_types(
     return settled
 
 
+def doubtful_columns(facts: Sequence[FileFacts]) -> dict[str, str]:
+    """The CSV columns of unified files that are text, although they look like numbers or dates.
+
+    Each has a sentence that shows a value, and names the option that converts the column.
+    """
+    return {
+        name: f"{hint.example}: convert it with {hint.option}"
+        for fact in facts
+        for name, hint in fact.options.items()
+        if name in fact.schema.names and fact.schema.field(name).type == pa.string()
+    }
+
+
 def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
     """A unit of work: ``pieces`` of one file."""
     counts = [piece.rows for piece in pieces if piece.rows is not None]

@@ -77,7 +77,7 @@ def find_sources(
     search = _Search(kinds, rules, earlier if rules.legacy else ())
     inputs = list(inputs)
     if grouped and len(inputs) == 1 and not WILDCARD.search(inputs[0].partition("?")[0]):
-        search.groups_root = rules is Rules.CURRENT
+        search.groups_root = rules.since_0_4
     found: dict[object, SourceFile] = {}
     repeated = []
     real = cache(os.path.realpath)
@@ -256,7 +256,7 @@ class _Search:
         if not self._rules.legacy:
             outer = outer_keys(base, is_file=any(file.name == base for file in files))
             files = in_order(files)
-            if not outer and self._rules is Rules.CURRENT:
+            if not outer and self._rules.since_0_4:
                 return files
             return [replace(file, outer_keys=outer, rules=self._rules) for file in files]
         if is_uri(given):  # the files of tables come first, and keep their order

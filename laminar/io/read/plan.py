@@ -47,7 +47,8 @@ class Rules(IntEnum):
     RELEASE_0_1 = 1
     RELEASE_0_2 = 2
     RELEASE_0_3 = 3
-    CURRENT = 4
+    RELEASE_0_4 = 4
+    CURRENT = 5
 
     @property
     def legacy(self) -> bool:
@@ -62,7 +63,12 @@ class Rules(IntEnum):
     @property
     def since_0_4(self) -> bool:
         """Whether these are the rules of release 0.4 or a later one."""
-        return self > Rules.RELEASE_0_3
+        return self >= Rules.RELEASE_0_4
+
+    @property
+    def since_0_8(self) -> bool:
+        """Whether these are the rules of release 0.8 or a later one."""
+        return self > Rules.RELEASE_0_4
 
 
 @dataclass(frozen=True, slots=True)
