@@ -2,7 +2,8 @@
 
 There are two candidates: the user's text, and its rewrite by :mod:`laminar.query.corrections`. The
 rewrite is used if the user's text would meet a known fault of DataFusion, or cannot be planned.
-Column names and error positions still come from the user's text wherever possible.
+Column names and error positions still come from the user's text wherever possible. A query that
+the corrections cannot analyse is refused.
 """
 
 from __future__ import annotations
@@ -57,10 +58,10 @@ class Compiled:
     """The faults that ``script`` corrects, or None if it is the user's text."""
     notes: tuple[str, ...] = ()
     declared_types: tuple[pa.DataType | None, ...] = ()
-    """See :attr:`Rewritten.declared_types`. Empty if the query is not checked."""
+    """See :attr:`Rewritten.declared_types`."""
     passed_columns: dict[int, PassedColumn] = field(default_factory=dict)
-    row_bytes: float | None = None
-    """See :attr:`Rewritten.row_bytes`. None if the query is not checked."""
+    row_bytes: float = 0
+    """See :attr:`Rewritten.row_bytes`."""
 
 
 class _PlanningError(Exception):
@@ -79,8 +80,8 @@ def compile_query(
 ) -> Compiled:
     """Plan the last of ``statements``; the earlier ones create views.
 
-    Raises :class:`~laminar.errors.QueryError` if the query is invalid, or needs a correction that
-    cannot be made.
+    Raises :class:`~laminar.errors.QueryError` if the query is invalid, cannot be analysed, or needs
+    a correction that cannot be made.
     """
     *views, query = statements
     refuse_explain(query)
@@ -96,8 +97,6 @@ def compile_query(
     except UncheckedError as error:
         rewrite_error = str(error)
         faults = error.faults
-        if is_time_out_of_range(rewrite_error):
-            faults |= {Fault.TIME}
 
     original = Script(query, views=tuple(views))
     original_names: list[str] = []
@@ -105,9 +104,8 @@ def compile_query(
     try:
         frame = _bind_script(engine, original)
         original_names = frame.schema().names
-        if not faults:
-            compiled = _compile_original(engine, original, frame, rewrite_error)
-            return _with_findings(compiled, rewritten) if rewritten else compiled
+        if rewritten is not None and not faults:
+            return _with_findings(_compile_script(engine, original, frame), rewritten)
     except _PlanningError as error:
         original_error = error
 
@@ -121,12 +119,16 @@ def compile_query(
     if original_error is None:
         try:
             compiled = _compile_script(engine, original)
-            if faults <= COST_FAULTS:
-                return _with_findings(compiled, rewritten) if rewritten else compiled
+            if rewritten is not None and faults <= COST_FAULTS:
+                return _with_findings(compiled, rewritten)
         except _PlanningError as error:
             original_error = error
     if original_error is not None:
         raise _query_error(engine, original_error, rewrite_error, faults) from original_error
+    if rewritten is None:
+        reason = with_remedy(rewrite_error, ())
+        remedy = "" if "; " in reason else "; write it in another way"
+        raise QueryError(f"invalid query: Laminar cannot check its result: {reason}{remedy}")
     risks = "; ".join(fault.value for fault in Fault if fault in faults)
     raise QueryError(
         f"invalid query: {rewrite_error} (DataFusion alone could be wrong about {risks})"
@@ -179,17 +181,6 @@ def _compile_script(engine: Engine, script: Script, bound: Any = None) -> Compil
             # Later queries are planned against a placeholder with two empty partitions.
             register_shared(engine, number, schemas[-1], [[], []])
     return Compiled(script, frames, plans, schemas)
-
-
-def _compile_original(engine: Engine, script: Script, frame: Any, rewrite_error: str) -> Compiled:
-    """Plan the user's text, with a note if the corrections could not check it."""
-    compiled = _compile_script(engine, script, frame)
-    if len(compiled.schemas[-1]) == 0:  # DataFusion accepts `FROM t` without SELECT
-        raise QueryError("invalid query: it selects no column; start it with SELECT *")
-    if not rewrite_error:
-        return compiled
-    note = f"the query runs without the corrections of DataFusion's known faults: {rewrite_error}"
-    return replace(compiled, notes=(note,))
 
 
 def _compile_rewritten(

@@ -50,7 +50,7 @@ from laminar.query.inputs.choosing import (
     uses_clock,
 )
 from laminar.query.inputs.plain_files import write_placeholders
-from laminar.query.inputs.profiles import row_groups_fit, widest_row_bytes
+from laminar.query.inputs.profiles import row_groups_fit
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.job import QueryPlan, SqlJob
@@ -371,9 +371,6 @@ def _plan_with_tables(
         for note in table.plan.notes:
             notes.append(f"input {table.name!r}: {note}")
     notes += compiled.notes
-    row_bytes = compiled.row_bytes
-    if row_bytes is None:
-        row_bytes = max(map(widest_row_bytes, tables), default=0)
     plan = QueryPlan(
         tables={table.number: table for table in tables},
         root=None,
@@ -385,7 +382,7 @@ def _plan_with_tables(
         session=engine.session,
         declared_types=compiled.declared_types,
         faults=compiled.faults,
-        row_bytes=row_bytes + job.session.function_value_bytes,
+        row_bytes=compiled.row_bytes + job.session.function_value_bytes,
     )
     pruner = RowGroupPruner(lambda: engine, dict(plan.tables))
     try:

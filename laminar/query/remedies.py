@@ -72,7 +72,6 @@ _ERROR_REMEDIES: Final = {
     r"(?i)found: materialized\b": "remove MATERIALIZED, or use CREATE TABLE … AS in a context",
     "Unsupported (OFFSET|LIMIT) expression": "write a number, or use QUALIFY row_number()",
     r"Timestamp.* [-+] Int": "add an interval to a timestamp, or cast it to a date",
-    "^pipe operators$": "they cannot be combined with this function: use subqueries",
     r"No field named all\.": "ORDER BY ALL is not supported: list the columns, or their positions",
     r"interval argument|Interval.* [*/] .*Invalid interval|\* Interval": (
         "write day + n for days, or (n || ' hours')::interval"

@@ -239,7 +239,8 @@ def test_an_unsupported_construct_has_a_remedy(text, remedy, inputs):
     ],
 )
 def test_a_correctable_error_gives_way_to_what_prevents_the_correction(text, inputs):
-    assert_refused(inputs, f"{text} |> limit 1", "pipe operators")
+    unchecked = "select k + 1 from t union all by name select k + 1 from t"
+    assert_refused(inputs, f"with u as ({unchecked}) {text}", ".*UNION BY NAME of a column without")
 
 
 def test_the_errors_of_sqloxide_are_recognized():

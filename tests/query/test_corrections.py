@@ -217,6 +217,11 @@ REFUSED = {
     "select (select v from wide w where w.k = s.k) from small s": "more than one row: aggregate it",
     "select (select v from wide)": "more than one row",
     "select input_file_name() from wide, small": "from one input",
+    "select k from small |> limit 1": "write each step as a CTE",
+    "select k + k from small union all by name select k + k from small": "give it an alias",
+    "select * from unnest({'a': 1})": "cannot check its result: UNNEST of a struct",
+    "select array_transform(l, x -> x + 1) from small": "a lambda function is not supported",
+    "from small": "start it with SELECT",
 }
 
 
@@ -266,6 +271,11 @@ def test_an_overflow_is_an_error(text, tables):
 def test_a_refusal_names_the_remedy(text, message, tables):
     with pytest.raises(QueryError, match=message):
         run(text, tables, workers=2)
+
+
+def test_a_query_that_is_too_deep_to_check_is_refused(tables):
+    with pytest.raises(QueryError, match="too many levels of nesting; divide a long expression"):
+        run(f"select {' + '.join(['k'] * 400)} from small", tables)
 
 
 def test_a_plan_that_datafusion_rejects_is_summarized_with_a_remedy(tables):
@@ -353,14 +363,6 @@ def test_input_file_name_is_the_path_of_the_input(tables):
     text = "select distinct input_file_name() from small"
     path = str(tables["small"] / "0.parquet")
     assert rows_of(run(text, tables).table) == [(path,)]
-
-
-def test_a_construct_that_the_corrections_lack_runs_with_a_note(tables):
-    outcome = run("select k from small |> order by k desc |> limit 1", tables)
-    assert rows_of(outcome.table) == rows_of(duckdb_alone("select max(k) from small", tables))
-    assert outcome.notes == (
-        "the query runs without the corrections of DataFusion's known faults: pipe operators",
-    )
 
 
 @pytest.mark.slow

@@ -240,7 +240,7 @@ select ts + interval '1 day', ts::date + 1 from t
 select ts + to_days(1), date '2026-03-02' from t
 
 select year(ts) y from t |> where y > 1
-they cannot be combined with this function: use subqueries
+write each step as a CTE or a subquery
 select * from (select year(ts) y from t) where y > 1
 select 2026 from t
 
@@ -357,7 +357,6 @@ def inputs(tmp_path_factory):
 def assert_checked_result(text, intended, inputs):
     outcome = run(text, inputs, workers=1)
     assert_same(outcome.table, duckdb_alone(intended, inputs), ordered=False)
-    assert not any("without the corrections" in note for note in outcome.notes)
 
 
 @pytest.mark.slow

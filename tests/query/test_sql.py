@@ -3,6 +3,7 @@
 import random
 import re
 from importlib import metadata
+from unittest.mock import Mock
 
 import datafusion
 import numpy as np
@@ -16,13 +17,17 @@ from deltalake import DeltaTable
 import laminar
 from laminar.errors import ConfigError, FunctionError, InputError, QueryError
 from laminar.hosting.local import LocalHost
+from laminar.query import planning
+from laminar.query.plan.operators import NotDistributableError
 from tests.query.kills import check_kill, write_input
 
-UNDISTRIBUTED = """(
-    with recursive once(n) as (select 1 union select n from once)
-    select hot.* from once, hot |> select *)"""
-"""The table ``hot``, in a form that puts the whole query into one task."""
 SMALL = {"workers": 2, "memory_limit_bytes": 64 << 20}
+
+
+@pytest.fixture
+def undistributed(monkeypatch):
+    """Put the whole query into one task, as an operator that cannot be distributed does."""
+    monkeypatch.setattr(planning, "cut", Mock(side_effect=NotDistributableError("an operator")))
 
 
 @pytest.fixture(scope="module")
@@ -82,13 +87,11 @@ def test_a_sort_beyond_memory_spills_and_its_files_are_in_order(hot, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("rows", "spills"), [(800_000, True), (100, False)])
+@pytest.mark.usefixtures("undistributed")
 def test_a_query_in_one_task_reports_the_spills_of_its_operators(rows, spills, hot, tmp_path):
     """Much memory would not prevent spills: DataFusion spills what waits for a slow thread."""
-    # Only the corrections give a recursion its own stage, and they do not cover pipe operators.
-    text = """with recursive once(n) as (select 1 union select n from once)
-        select count(*) as texts, sum(copies) as copies from (
-        select count(*) as copies from hot where id >= (select n - 1 from once) group by text)
-        |> select *"""
+    text = """select count(*) as texts, sum(copies) as copies from (
+        select count(*) as copies from hot group by text)"""
     path = tmp_path / "hot.parquet"
     pq.write_table(pq.read_table(hot["hot"])[:rows], path, row_group_size=20_000)
     options = {"workers": 1, "threads": 1, "memory_limit_bytes": 256 << 20}
@@ -103,11 +106,12 @@ def test_a_query_in_one_task_reports_the_spills_of_its_operators(rows, spills, h
 @pytest.mark.parametrize(
     ("memory_mib", "threads", "windows"), [(1024, 1, 1), (128, 1, 3), (256, 1, 3), (512, 2, 2)]
 )
+@pytest.mark.usefixtures("undistributed")
 def test_the_sorts_of_a_query_in_one_task_spill(memory_mib, threads, windows, hot):
     # Each window needs a sort of its own.
     moduli = [1, 7, 100][:windows]
     lags = [f"lag(id) over (partition by id % {n} order by text)" for n in moduli]
-    text = f"select text, {', '.join(lags)} from {UNDISTRIBUTED} order by text desc"
+    text = f"select text, {', '.join(lags)} from hot order by text desc"
     options = {"workers": 1, "threads": threads, "memory_limit_bytes": memory_mib << 20}
     with laminar.sql(text, hot, **options) as reader:
         texts, *previous_ids = reader.read_all().columns
@@ -118,13 +122,14 @@ def test_the_sorts_of_a_query_in_one_task_spill(memory_mib, threads, windows, ho
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("undistributed")
 def test_a_function_gets_its_declared_type_in_a_query_that_sorts_in_one_task(hot):
     def trim(texts):
         assert texts.type == pa.string()
         return pc.utf8_trim_whitespace(texts)
 
     function = datafusion.udf(trim, [pa.string()], pa.string(), "immutable", name="trimmed")
-    text = f"select trimmed(lag(text) over (order by text)) from {UNDISTRIBUTED} order by text"
+    text = "select trimmed(lag(text) over (order by text)) from hot order by text"
     options = {"workers": 1, "threads": 1, "memory_limit_bytes": 256 << 20}
     with laminar.sql(text, hot, udfs=[function], **options) as reader:
         [found] = reader.read_all().columns

@@ -28,7 +28,7 @@ from laminar.query.corrections.algebra.relations import Filter, Join, Project, R
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
-from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
+from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.passed_columns import PassedColumn, passed_columns
 from laminar.query.corrections.rules import isolation, sharing, wide_rows
 from laminar.query.corrections.rules.aggregates import calls, many_sums, nested_order, splitting
@@ -218,10 +218,9 @@ _QUERY_RULES: Final = (
 )
 """The query rules, which run after all operator rules."""
 
-_PRECAUTIONS: Final = {Fault.GUARD, Fault.NAMES, Fault.UNSIGNED, Fault.CONVERSION, *COST_FAULTS}
-"""Faults that rarely change a result. If a query has no others and cannot be corrected, it runs
-with a note instead of being refused."""
-
+_TOO_DEEP: Final = (
+    "too many levels of nesting; divide a long expression among CTEs, or store a CTE as a table"
+)
 _STATEMENT_REMEDY: Final = (
     "write a result with out, or keep it with CREATE TABLE … AS in a laminar.Context"
 )
@@ -259,8 +258,8 @@ def rewrite(
         *shared_texts, result_text = text.write_queries(root, shared_relations)
         narrowed = narrowed_tables(root, shared_relations, catalog, engine)
     except (UncheckedError, RecursionError) as error:
-        reason = "too many levels of nesting" if isinstance(error, RecursionError) else str(error)
-        raise UncheckedError(reason, frozenset(catalog.faults - _PRECAUTIONS)) from error
+        reason = _TOO_DEEP if isinstance(error, RecursionError) else str(error)
+        raise UncheckedError(reason, frozenset(catalog.faults)) from error
     names = [entry.name for entry in entries]
     script = Script(
         result_text,
@@ -319,7 +318,7 @@ def _check_qualified_tables(trees: Sequence[syntax.Node], known: Collection[str]
         table = node.get("Table")
         if isinstance(table, dict) and table.get("name") and table.get("args") is None:
             schema, name = syntax.split_name(table["name"])
-            if schema and schema[-1] != "information_schema" and name in known:
+            if schema and name in known:
                 syntax.refuse(table["name"], f"schemas are not supported in FROM: write {name}")
 
 

@@ -33,4 +33,3 @@ def test_generated_arithmetic_equals_python(seed, tmp_path):
     elif pa.types.is_floating(found.type):
         expected = pytest.approx(expected, rel=1e-15, abs=0)
     assert found.to_pylist() == expected, case.text
-    assert not any("without the corrections" in note for note in outcome.notes)

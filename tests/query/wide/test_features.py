@@ -33,7 +33,7 @@ CASES = {
         "with recursive r as (select label from t union all "
         "select label + 1 from r where label < 2) select * from r"
     ): {},
-    "select * from t |> select 1 - label as label": {},
+    "select 1 - label as label from t": {},
 }
 
 

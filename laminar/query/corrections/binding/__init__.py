@@ -6,7 +6,7 @@ so that the bound query runs instead. The function that does so shows the SQL be
 
 Binding can fail in two ways. ``QueryError`` refuses the query, and says what to write instead.
 ``UncheckedError`` means that the query is invalid or has a construct that the algebra lacks;
-:mod:`laminar.query.compiling` then decides whether the user's text can run uncorrected.
+:mod:`laminar.query.compiling` then refuses it, with DataFusion's own error if there is one.
 
 The syntax tree:
 

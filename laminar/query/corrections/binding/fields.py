@@ -34,10 +34,9 @@ HONOURED: Final = frozenset(
     query quote_style recursive relation result right root rows sample selection set_quantifier
     start_bound stride subquery substring_for substring_from table_with_joins time_zone timestamp
     trim_characters trim_what trim_where unit units upper_bound value values window_frame
-    window_name with within_group arg operator
-    pipe_operators exprs full_table_exprs group_by_expr queries""".split()  # noqa: SIM905
+    window_name with within_group arg operator""".split()  # noqa: SIM905
 )
-"""The query fields that the binder applies. DataFusion alone applies those of pipe operators."""
+"""The query fields that the binder applies."""
 
 WITHOUT_EFFECT: Final = frozenset(
     """as_keyword case_token closing_paren_token end_token explicit explicit_row flavor is_some
@@ -109,12 +108,14 @@ _REFUSED_FIELDS: Final = {
     "opt_ilike": ("ILIKE after *", "list the columns"),
     "opt_rename": ("RENAME after *", "list the columns"),
     "parameters": ("a second list of arguments", "put all arguments in one list"),
+    "params": ("a lambda function", "unnest the list, or pass a Python function in udfs"),
     "partition_by": ("PARTITION BY", _WRITE_FILES),
     "partitions": ("PARTITION", "use WHERE"),
     "percent": (
         "FETCH with a percentage",
         "use QUALIFY row_number() OVER (…) <= ceil(count(*) OVER () * n / 100.0)",
     ),
+    "pipe_operators": ("the pipe operator |>", "write each step as a CTE or a subquery"),
     "prewhere": ("PREWHERE", "use WHERE"),
     "seed": ("a repeatable sample", "filter by md5() of a key"),
     "show_options": ("a filter of SHOW TABLES", "filter its result"),

@@ -69,8 +69,6 @@ def _flag_macro_calls(statements: Node, catalog: Catalog) -> None:
 
 def bind_query(query: Node, scope: Scope) -> BoundRelation:
     """Bind a query or subquery. ``scope`` has the names of the enclosing queries."""
-    if query["pipe_operators"]:
-        raise UncheckedError("pipe operators")
     for cte in _ctes_of(query):
         scope = _define_cte(cte, scope, may_recurse=query["with"]["recursive"])
     query = _with_leading_from(query)

@@ -6,8 +6,7 @@ as late as in ``ORDER BY``. The operators are then stacked in SQL's order of eva
     FROM → WHERE → GROUP BY → HAVING → windows → QUALIFY → select list → DISTINCT → ORDER BY
 
 The ``_flag_*`` functions rewrite nothing. They record a fault, so that the SQL which is generated
-from the algebra runs instead of the user's. An ``UncheckedError`` only stops the rewrite:
-:mod:`laminar.query.compiling` then decides whether DataFusion gets the user's SQL.
+from the algebra runs instead of the user's.
 """
 
 from __future__ import annotations
@@ -111,7 +110,7 @@ def _bind_clauses(select: Node, order_by: Sequence[Node], scope: Scope) -> _Clau
     for item_node in select["projection"]:
         items += bind_select_item(item_node, scope)
     if not items:
-        raise UncheckedError("it selects no column")
+        raise UncheckedError("it selects no column; start it with SELECT *")
 
     scope = replace(scope, select_items=items)
     grouping_sets = bind_group_by(select["group_by"], scope)

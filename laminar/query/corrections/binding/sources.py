@@ -267,7 +267,7 @@ def _bind_unnest(array_nodes: Sequence[Node], lateral_scope: Scope) -> BoundRela
     elements = []
     for array in bind_all(array_nodes, lateral_scope):
         if pa.types.is_struct(lateral_scope.catalog.type_of(array)):
-            raise UncheckedError("UNNEST of a struct in FROM")
+            raise UncheckedError("UNNEST of a struct in FROM; write it in the select list")
         elements.append(ex.call("unnest", array))
     rows = rel.renamed(rel.ONE_ROW, elements)
     return BoundRelation(rows, [Entry(None, None, column) for column in rows.columns])
