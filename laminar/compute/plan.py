@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.batches.slices import Slice
 from laminar.compute.map_sql.plan import QueryPlan
-from laminar.io.read.plan import Division, Plan, Split
+from laminar.io.read.plan import Division, Plan, Rules, Split
 from laminar.partition.hash_names import HashName
 
 PLANNING: Final = 0
@@ -62,6 +62,9 @@ class EarlierPlan:
     partitions: int
     in_place: frozenset[str]
     """The inputs that were not shuffled. Only their finished partitions have been verified."""
+    rules: Rules
+    typed_columns: Mapping[str, tuple[str, ...]]
+    """By input, the columns that were not text."""
     division: Division = ()
     slices: tuple[Slice, ...] = ()
     """For ``map_batches``: the splits of the input, and the slices that refer to them."""

@@ -55,8 +55,6 @@ def plan_compute(
         from laminar.compute import query_plan  # DuckDB is slow to import
 
         reading.fit_query(function)
-    else:
-        reading.fit_function()
     specs, plans, stored = reading.specs, reading.plans, reading.schemas()
     try:
         schemas = aligned(stored, keys)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 from typing import Any
@@ -21,42 +21,14 @@ from laminar.compute.map_sql.database import Database
 from laminar.compute.map_sql.plan import QueryPlan
 from laminar.compute.map_sql.relations import Column, Origin, positional
 from laminar.compute.map_sql.syntax import Parser
-from laminar.compute.map_sql.text_uses import text_uses
 from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import map_fields, with_tag
-from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.where.row_filter import time_zone
 from laminar.io.read.where.sql import SqlError
-from laminar.io.read.where.text_uses import spell_out_methods
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
-
-
-def find_text_uses(query: Query, schemas: Mapping[str, pa.Schema]) -> TextUses:
-    """The columns that the query uses as text; none if it is not understood."""
-    with Database(QueryPlan()) as database, suppress(RecursionError):
-        parser = Parser(database.connection)
-        if (tree := parser.parse(query.sql)) is not None:
-            spell_out_methods(tree)
-            return text_uses(tree, Inspection(tree, parser, schemas, keys={}))
-    return TextUses()
-
-
-@contextmanager
-def checking(query: Query, spec: JobSpec) -> Iterator[Callable[[Mapping[str, pa.Schema]], bool]]:
-    """Tells whether DuckDB can plan the query. If not, :func:`plan_query` gives the reason."""
-
-    def is_valid(schemas: Mapping[str, pa.Schema]) -> bool:
-        try:
-            database.schema(query.sql, schemas, spec.memory_limit_bytes)
-        except duckdb.Error:
-            return False
-        return True
-
-    with Database(QueryPlan()) as database:
-        yield is_valid
 
 
 def needed_columns(

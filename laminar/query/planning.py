@@ -12,8 +12,8 @@ stages: see ``program``.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain, count
 from pathlib import Path
@@ -26,14 +26,12 @@ from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.result_layout import result_layout
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
-from laminar.io.read.dirty_columns import nearest_valid
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.passed_columns import with_meanings
-from laminar.query.corrections.text_uses import InputColumn, UsedAsTextError
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.estimation.plans import Estimator
@@ -122,13 +120,15 @@ def _open_plan(
 ) -> Iterator[tuple[QueryPlan, Engine]]:
     """Yield the plan and the engine that made it. The engine's files are deleted on exit."""
     listings = list_inputs(job)
-
-    def new_inputs() -> list[QueryInput]:
-        return list(used_inputs(job, listings, cache, cautious=cautious))
-
+    inputs = list(used_inputs(job, listings, cache, cautious=cautious))
     with temporary_folder() as root:
         folders = (root / str(number) for number in count())  # a new one for each engine
-        plan, engine, inputs = _plan_with_text_uses(job, new_inputs, folders)
+        try:
+            plan, engine = _plan_with_stand_ins(job, inputs, folders)
+        except (ConfigError, InputError, QueryError) as error:
+            if isinstance(error, ColumnTypeError) or _all_files_are_chosen(inputs):
+                raise
+            plan, engine = _plan_with_all_files(job, inputs, folders, error)
         files = {name: listing.files for name, listing in listings.items()}
         for query_input in inputs:
             files[query_input.name] = list(query_input.files)
@@ -138,52 +138,6 @@ def _open_plan(
         if not cautious:
             plan = use_stored_partitions(job, plan, files)
         yield plan, engine
-
-
-def _plan_with_text_uses(
-    job: SqlJob, new_inputs: Callable[[], list[QueryInput]], folders: Iterator[Path]
-) -> tuple[QueryPlan, Engine, list[QueryInput]]:
-    """Plan so that a dirty CSV column stays text if the query uses it as text.
-
-    If the query is then invalid, other sets of text columns are tried: it may also compute with
-    such a column, as in ``sum(n) … WHERE n = '1'``. The last resort is to choose all files.
-    """
-
-    def inputs_with(texts: frozenset[InputColumn], *, is_final: bool) -> list[QueryInput]:
-        inputs = new_inputs()
-        for query_input in inputs:
-            own = frozenset(column for name, column in texts if name == query_input.name)
-            query_input.keep_as_text(own, is_final=is_final)
-        return inputs
-
-    def is_valid(texts: frozenset[InputColumn]) -> bool:
-        with suppress(ConfigError, InputError, QueryError):  # the first error is reported
-            _plan_with_stand_ins(job, inputs_with(texts, is_final=True), folders)
-            return True
-        return False
-
-    used: frozenset[InputColumn] = frozenset()
-    while True:
-        inputs = inputs_with(used, is_final=False)
-        try:
-            return *_plan_with_stand_ins(job, inputs, folders), inputs
-        except UsedAsTextError as found:
-            used |= found.columns
-        except ColumnTypeError:
-            raise
-        except (ConfigError, InputError, QueryError) as caught:
-            error = caught
-            break
-
-    others = frozenset(
-        (query_input.name, column)
-        for query_input in inputs
-        for column in query_input.named_dirty_columns
-    )
-    if (texts := nearest_valid(used, others, is_valid)) is not None:
-        inputs = inputs_with(texts, is_final=True)
-        return *_plan_with_stand_ins(job, inputs, folders), inputs
-    return *_plan_with_all_files(job, inputs, folders, error), inputs
 
 
 def _plan_with_stand_ins(
@@ -212,10 +166,8 @@ def _plan_with_all_files(
     job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path], error: LaminarError
 ) -> tuple[QueryPlan, Engine]:
     """Raises ``error``, that of a plan with fewer files, if all files do not help."""
-    if _all_files_are_chosen(inputs):
-        raise error
     for query_input in inputs:
-        query_input.fall_back_to_all()  # the other files may have the missing column or type
+        query_input.choose_all()  # the other files may have the missing column or type
     try:
         return _plan_with_chosen_files(job, inputs, folders)
     except ColumnTypeError as type_error:

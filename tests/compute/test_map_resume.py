@@ -355,7 +355,8 @@ def test_the_stored_form(version):
     text = b"laminar map %d\n" % version + with_checksum(stored)
     manifest = MapManifest.decode(text, "path")
     assert manifest.results[3].rows == 5
-    assert manifest.encode(manifest.results) == b"laminar map 3\n" + with_checksum(stored)
+    again = b"laminar map 4\n" + with_checksum(stored | {"rules": 4})
+    assert manifest.encode(manifest.results) == again
 
 
 DRIVER = """

@@ -42,16 +42,14 @@ def values(column):
     return sorted(column.to_pyarrow().to_pylist(), key=lambda value: (value is None, value))
 
 
-def test_a_dirty_file_that_is_skipped_leaves_the_numbers_of_the_others(connection, tmp_path):
+def test_text_in_a_skipped_file_makes_a_column_text(connection, tmp_path):
     for year, rows in {2025: "unknown\n", 2026: "9\n10\n"}.items():
         (tmp_path / f"year={year}").mkdir()
         (tmp_path / f"year={year}/a.csv").write_text(f"amount\n{rows}")
     sales = connection.read_csv(tmp_path, table_name="sales")
     recent = sales.filter(sales.year > 2025)
-    assert values(recent.amount) == ["10", "9"]  # Ibis has the types of the whole input
-    assert recent.amount.max().to_pyarrow().as_py() == "10"
+    assert values(recent.amount) == ["10", "9"]
     assert recent.amount.length().sum().to_pyarrow().as_py() == 3
-    assert connection.sql("select * from sales where year > 2025").amount.sum().execute() == 19
 
 
 @pytest.mark.slow

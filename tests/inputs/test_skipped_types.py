@@ -1,9 +1,8 @@
 """Invariant: skipping files changes neither columns, types nor values, unless a note says so.
 
-The exception is that a skipped file never turns a column into text, nor hides it.
+The exception is that a skipped file never hides a column.
 """
 
-import datetime
 from dataclasses import replace
 from random import Random
 
@@ -19,7 +18,8 @@ from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.nested import is_text
 from laminar.io.read import selection
-from laminar.io.schema import unpack_schema
+from laminar.io.read.plan import Rules
+from laminar.io.schema import pack_schema, unpack_schema
 from tests.inputs.readers import BATCH
 from tests.io.read.generated import query, read_as_job
 from tests.seeds import seeds
@@ -51,15 +51,6 @@ def write(root, month, kind, row):
         pq.write_table(pa.Table.from_pylist([row]), folder / "a.parquet")
 
 
-def in_months_without_text(read, reader, root, column):
-    months = [
-        month
-        for month in (1, 2, 3)
-        if not is_text(read(reader, root / f"month={month}")[column].type)
-    ]
-    return read(reader, root, " or ".join(f"month = {month}" for month in months or (1, 2, 3)))
-
-
 @pytest.mark.sampled
 @pytest.mark.slow
 @seeds(2, 40)
@@ -76,60 +67,8 @@ def test_a_condition_on_folders_gives_a_part_of_the_whole(read, tmp_path, kind, 
         for month in (random.randint(2, 3), *[4] * (reader != "map")):
             part = read(reader, tmp_path, f"month = {month}")
             expected = whole.filter(pc.field("month") == month)
-            for number, field in enumerate(whole.schema):
-                if not is_text(field.type):
-                    continue
-                if month < 4:
-                    own = read(reader, tmp_path / f"month={month}")
-                else:
-                    own = in_months_without_text(read, reader, tmp_path, field.name)[:0]
-                if not is_text(own[field.name].type):
-                    expected = expected.set_column(number, own.field(field.name), own[field.name])
             assert part.schema == expected.schema, reader
             assert part.to_pylist() == expected.to_pylist(), reader
-
-
-CLEAN = {
-    "integers": {"9": 9, "10": 10},
-    "fractions": {"9.5": 9.5, "10.5": 10.5},
-    "booleans": {"true": True, "false": False},
-    "dates": {"25/01/2026": datetime.date(2026, 1, 25), "03/02/2026": datetime.date(2026, 2, 3)},
-    "times": {"2026-01-05 10:00:00": datetime.datetime(2026, 1, 5, 10)},  # noqa: DTZ001
-}
-
-
-def write_dirty_months(root, kind, random):
-    """Four months, of which one has text and one a fraction. Returns a third, and its values."""
-    dirty, widening, selected, _ = random.sample(range(1, 5), 4)
-    values = CLEAN[random.choice(list(CLEAN) if kind == "csv" else list(CLEAN)[:3])]
-    for month in range(1, 5):
-        texts = [*values, '"unknown"'] if month == dirty else list(values)
-        share = 0.5 if month == widening else 1
-        if kind == "csv":
-            lines = ["id,share,value", *(f"{n},{share},{text}" for n, text in enumerate(texts))]
-        else:
-            texts = texts[-random.randint(1, 3) :] if month == dirty else texts
-            lines = [f'{{"id": {n}, "share": 1, "value": {text}}}' for n, text in enumerate(texts)]
-        (root / f"month={month}").mkdir()
-        (root / f"month={month}/a.{kind}").write_text("\n".join(lines))
-    return selected, list(values.values())
-
-
-@pytest.mark.sampled
-@pytest.mark.slow
-@seeds(4, 40)
-@pytest.mark.parametrize("kind", ["csv", "jsonl"])
-def test_a_dirty_skipped_file_makes_no_column_text(tmp_path, kind, seed):
-    month, values = write_dirty_months(tmp_path, kind, Random(seed))
-    where = f"month > {month - 1} and month < {month + 1}"  # names only other folders
-    schema, rows, notes = read_as_job(tmp_path, where=where)
-    assert [row["value"] for row in rows] == values
-    if kind == "csv":
-        assert schema.field("share").type == pa.float64()
-        assert "column 'value' has the type of the files that are read" in str(notes)
-    total = ", sum(value)" if type(values[0]) in (int, float) else ""
-    found = query(f"select max(value){total} from t where {where}", tmp_path).to_pylist()[0]
-    assert list(found.values()) == [max(values), *([sum(values)] if total else [])]
 
 
 @pytest.fixture
@@ -141,27 +80,29 @@ def amounts(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_job_can_rely_on_the_types_of_the_files_that_it_reads(amounts, read):
+def test_a_declared_type_holds_despite_text_in_a_skipped_file(amounts, read):
+    csv = CsvOptions(types={"amount": "int64"})
     for reader in BATCH:
-        assert read(reader, amounts, "month > 1 and amount > 9")["amount"].to_pylist() == [10]
-    assert read("shuffle", amounts, "month > 3 and amount > 9").num_rows == 0
-    text = "select sum(amount) as n, max(upper(code)) as s from t where month < 3 and month > 1"
-    assert query(text, amounts).to_pylist() == [{"n": 10, "s": "X7"}]
+        found = read(reader, amounts, "month > 1 and amount > 9", csv=csv)
+        assert found["amount"].to_pylist() == [10]
 
 
 @pytest.mark.slow
-def test_a_job_can_still_treat_a_dirty_column_as_text(amounts, read):
+def test_text_in_a_skipped_file_makes_a_column_text(amounts, read):
     for reader in BATCH:
         assert read(reader, amounts, "month > 1 and amount like '1%'")["id"].to_pylist() == [2]
 
 
-def test_a_dirty_column_stays_text_in_a_resumed_shuffle(amounts, tmp_path):
-    spec = JobSpec(inputs=(str(amounts),), by=("id",), out=tmp_path / "out", workers=1)
-    earlier = make_plan(spec).layout.schema
-    spec = replace(spec, reading=InputOptions(where="month = 3"))
-    plan = make_plan(spec, resumed=PlanRequest(spec, schema=earlier))
-    assert plan.layout.schema == earlier
-    assert "files that are read" not in str(plan.notes)
+@pytest.mark.parametrize("kind", [pa.int64(), pa.string()])
+def test_a_resumed_shuffle_of_0_7_keeps_its_types_despite_skipped_text(amounts, tmp_path, kind):
+    where = "month = 3 and amount " + ("like '9'" if is_text(kind) else "> 5")
+    reading = InputOptions(where=where)
+    spec = JobSpec(inputs=(str(amounts),), by=("id",), out=tmp_path / "out", reading=reading)
+    whole = unpack_schema(make_plan(replace(spec, reading=InputOptions())).layout.schema)
+    earlier = pack_schema(whole.set(1, pa.field("amount", kind)))
+    plan = make_plan(spec, resumed=PlanRequest(spec, schema=earlier, rules=Rules.RELEASE_0_4))
+    assert (plan.layout.schema, len(plan.splits)) == (earlier, 1)
+    assert "skipped" not in str(plan.notes)
 
 
 def test_a_new_column_of_the_selected_files_may_have_only_nulls(tmp_path):

@@ -24,7 +24,7 @@ from laminar.io.commit.tables import open_table
 from laminar.io.naming import hash_of, partition_of
 from laminar.io.nested import is_text
 from laminar.io.read.inspection import check_report_path
-from laminar.io.read.plan import Plan
+from laminar.io.read.plan import Plan, Rules
 from laminar.io.read.selection import groups_in
 from laminar.io.read.sources import SourceFile
 from laminar.partition.hash_names import HashName
@@ -40,7 +40,11 @@ SAMPLED_SPLITS: Final = 8
 
 
 def input_files(
-    spec: JobSpec, specs: Mapping[str, JobSpec], *, has_conditions: bool = False
+    spec: JobSpec,
+    specs: Mapping[str, JobSpec],
+    *,
+    has_conditions: bool = False,
+    rules: Rules = Rules.CURRENT,
 ) -> dict[str, FileListing]:
     """List the files of each input in ``specs``, and refuse a job that would overwrite one.
 
@@ -50,7 +54,8 @@ def input_files(
 
     def list_files(input_spec: JobSpec) -> FileListing:
         may_prune = has_conditions or input_spec.reading.where is not None
-        return find_files(PlanRequest(input_spec), grouped=may_prune and may_group(spec))
+        request = PlanRequest(input_spec, rules=rules)
+        return find_files(request, grouped=may_prune and may_group(spec))
 
     has_remote_input = any(map(is_remote, spec.inputs))
     with waiting_for_store() if has_remote_input else nullcontext():

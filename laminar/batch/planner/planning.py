@@ -11,13 +11,11 @@ each of its inputs.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
-
-import pyarrow as pa
 
 from laminar.batch.planner.category_order import category_order
 from laminar.batch.planner.hot_partitions import spread_hot_partitions
@@ -32,19 +30,12 @@ from laminar.batch.planner.output.overlap import check_no_overlap
 from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.output.spark_table import with_create_table
 from laminar.batch.planner.request import PlanRequest
+from laminar.batch.planner.skipped_text_migration import without_skipped_text
 from laminar.batch.planner.splits import build_plan
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
 from laminar.io.commit.tables import open_table
-from laminar.io.nested import is_text
-from laminar.io.read.dirty_columns import (
-    Cleaned,
-    TextUses,
-    fallback_notes,
-    nearest_valid,
-    without_dirty_columns,
-)
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
@@ -64,8 +55,7 @@ from laminar.io.read.selection import (
 from laminar.io.read.sources import Kinds, SourceFile
 from laminar.io.read.text.csv_types import is_undecided
 from laminar.io.read.text.records import EmptyFileError
-from laminar.io.read.where.row_filter import RowFilter, columns_in, likely_matches
-from laminar.io.read.where.text_uses import text_uses_in
+from laminar.io.read.where.row_filter import columns_in, likely_matches
 from laminar.io.schema import selected, unpack_schema
 
 _EARLIER_RULES: Final = {
@@ -196,18 +186,6 @@ class InputPlanner:
         """Inspects the input's files on demand."""
         self.opens_all = must_open_all(listing.files, union_by_name=spec.reading.union_by_name)
         """Whether every file must be opened, whatever the filter."""
-        self.text_uses = TextUses()
-        """The columns that a query uses as text. Those of ``--where`` are added to them."""
-        self.dirty_columns: frozenset[str] = frozenset()
-        """The columns of the last plan that would be text with the skipped files."""
-        self.text_columns: Mapping[str, pa.DataType] = {}
-        """The columns of the last plan that skipped files have made text, and their own types."""
-        self.number_columns: frozenset[str] = frozenset()
-        """The columns that a query needs as numbers, even if ``--where`` uses them as text."""
-        self.is_fallback = False
-        """Whether files are read only because the job does not fit the types of the others."""
-        self._where_uses: TextUses | None = None
-        """Replaces the uses that the syntax of ``--where`` shows, if those make a job invalid."""
 
     def plan(
         self,
@@ -244,33 +222,14 @@ class InputPlanner:
         except ColumnTypeError:
             raise
         except (ConfigError, InputError):
-            if self._fit_where_uses(where, partial(plan_files, chosen, pruned=pruned)):
-                return plan_files(chosen, pruned=pruned)
             for stand_in in () if chosen else self.selection.stand_ins():
                 self.selection.stand_in = stand_in
                 with suppress(ConfigError, InputError):
                     return plan_files(chosen, pruned=pruned)
             if len(chosen) < len(candidates):  # a pruned file may have the missing column or type
-                self.is_fallback = True
                 with suppress(ConfigError, InputError):
                     return plan_files(candidates, pruned=())
             raise
-
-    def _fit_where_uses(self, where: str, plan: Callable[[], object]) -> bool:
-        """Look for text columns with which the filter is valid. Returns whether there are any."""
-        uses = text_uses_in(where)
-        others = self.dirty_columns.intersection(map(str.lower, columns_in(where))) - uses.names
-
-        def is_valid(texts: frozenset[str]) -> bool:
-            self._where_uses = (uses & texts) | TextUses(required=texts & others)
-            with suppress(ConfigError, InputError):
-                plan()
-                return True
-            self._where_uses = None
-            return False
-
-        texts = nearest_valid(uses.names, others, is_valid)
-        return texts is not None and is_valid(texts)
 
     def _plan_files(
         self,
@@ -308,7 +267,6 @@ class InputPlanner:
             raise ColumnTypeError(str(error)) from error  # the job plans again, from all rows
 
         if wrongly_pruned:
-            self.is_fallback |= bool(self.dirty_columns)  # these files may make them text
             skipped = without_files(all_files, [*chosen, *wrongly_pruned])
             return self._plan_files(
                 chosen=without_files(all_files, skipped),  # in the order of the listing
@@ -321,8 +279,6 @@ class InputPlanner:
         if len(chosen) == len(all_files):
             file_count = min(file_count, plan.files)  # without empty text files
         notes = (*self._listing_notes, *plan.notes)
-        if self.is_fallback or (spec.reading.union_by_name and can_prune(all_files)):
-            notes += tuple(fallback_notes(facts))
         return replace(plan, files=file_count, notes=notes), resolved.facts
 
     def _resolve_schema(
@@ -331,24 +287,19 @@ class InputPlanner:
         """Find the schema that the input would have if no file were skipped.
 
         A filter should not narrow the types of columns, so the skipped files are sampled too. Where
-        their types cannot be used, or are text, those of the ``chosen`` files apply, with a note.
+        their types cannot be used, those of the ``chosen`` files apply, with a note.
         """
         request = self._request
-        self.dirty_columns, self.text_columns = frozenset(), {}
         skipped = without_files(self.selection.sources, chosen)
         if all(file.schema is not None for file in skipped):  # their table declares the types
             return resolve_schema(request, facts, self._existing_output, skipped)
 
         stand_in = self.selection.stand_in
         read = {file.name for file in chosen or ([stand_in] if stand_in else [])}
-        texts = self._earlier_texts()
 
-        def resolve(request: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
-            cleaned = without_dirty_columns(facts, read, texts, self._all_text_uses)
-            self.dirty_columns, self.text_columns = cleaned.columns, cleaned.texts
-            resolved = resolve_schema(request, cleaned.facts, self._existing_output, skipped)
-            _check_migrated_filter(resolved.row_filter, cleaned)
-            return resolved.with_notes(*cleaned.notes)
+        def resolve(fresh: PlanRequest, facts: Sequence[FileFacts]) -> ResolvedInput:
+            facts = without_skipped_text(request, facts, read)
+            return resolve_schema(fresh, facts, self._existing_output, skipped)
 
         try:
             facts_with_skipped, notes = self.selection.with_skipped(facts, chosen)
@@ -367,28 +318,6 @@ class InputPlanner:
                 return resolve(request, facts).with_notes(note)
             facts = own_facts
         return resolve(request, facts).with_notes(note)
-
-    def _all_text_uses(self) -> TextUses:
-        uses = self.text_uses | (self._where_uses or text_uses_in(self._request.spec.reading.where))
-        folders = guessed_schema(self.selection.sources)
-        uses = uses.beside({field.name.lower() for field in folders if is_text(field.type)})
-        return uses & (uses.names - self.number_columns)
-
-    def _earlier_texts(self) -> list[str]:
-        """The columns that are text in the output that the job adds to, or in the resumed run."""
-        fields = list(self._existing_output.schema or ())
-        if self._request.schema:
-            fields += unpack_schema(self._request.schema)
-        texts = [field.name for field in fields if is_text(field.type)]
-        return [*texts, *self._existing_output.texts]
-
-
-def _check_migrated_filter(row_filter: RowFilter | None, cleaned: Cleaned) -> None:
-    """Keep polars from a resumed job for which DuckDB may only need other types of columns."""
-    if row_filter is None or not row_filter.notes:
-        return
-    if not cleaned.columns.union(cleaned.texts).isdisjoint(map(str.lower, row_filter.columns)):
-        raise ConfigError(row_filter.notes[0])
 
 
 def _files_that_may_match(resolved: ResolvedInput, files: Sequence[SourceFile]) -> list[SourceFile]:

@@ -30,6 +30,8 @@ class PlanRequest:
     packed_for: int = 0
     """The number of readers that the splits of the interrupted run were grouped for."""
     is_resumed: bool = False
+    typed_columns: tuple[str, ...] = ()
+    """The columns that were not text in an interrupted run that stored no ``schema``."""
 
     @property
     def readers(self) -> int:

@@ -3,22 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
-from itertools import compress
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from laminar.compute.map_sql.relations import (
-    Column,
-    Relation,
-    Scope,
-    coalesced,
-    positional,
-    unknown_columns,
-)
-from laminar.compute.map_sql.syntax import arguments, expressions, operands, ordinal
+from laminar.compute.map_sql.relations import Column, Relation, Scope, coalesced, positional
+from laminar.compute.map_sql.syntax import arguments, expressions, ordinal
 from laminar.io.read.where.sql import Node
 
 
@@ -35,7 +25,7 @@ def output_columns(select: Node, scope: Scope) -> list[Column]:
         if item["class"] == "STAR" and not item["columns"]:
             columns += _star(item, scope)
         elif _expands(item, scope):
-            columns.append(replace(unknown_columns(scope.columns), terms=(item,)))
+            columns.append(Column(None))
         else:
             name = item["alias"] or item.get("column_names", [""])[-1]
             columns.append(replace(scope.value(item), name=name.lower(), hidden=False))
@@ -50,7 +40,7 @@ def _star(star: Node, scope: Scope) -> Iterator[Column]:
     has_using = any(column.hidden for column in scope.columns)
     is_unclear = has_using and any(entry["table"] for entry in qualified)
     if is_unclear or not columns:  # without columns, it expands a struct
-        yield unknown_columns(columns)
+        yield Column(None)
         return
     excluded = {("", name.lower()) for name in star["exclude_list"]}
     excluded |= set(map(_qualified, star["qualified_exclude_list"]))
@@ -62,23 +52,6 @@ def _star(star: Node, scope: Scope) -> Iterator[Column]:
             value = scope.value(replaced[column.name]) if column.name in replaced else column
             name = renamed.get(bare, renamed.get(with_table, column.name))
             yield replace(value, name=name, hidden=False)
-
-
-def matching_columns(star: Node, scope: Scope) -> list[Column]:
-    """The columns that ``COLUMNS`` with ``*``, a list or a pattern is known to stand for."""
-    columns = list(_star(star, scope))
-    if star["expr"] is None:
-        return columns
-    if star["expr"].get("function_name") == "list_value":
-        literals = [item.get("literal", {}) for item in arguments(star["expr"])]
-        listed = {literal.get("text", "").lower() for literal in literals}
-        return [column for column in columns if column.name in listed]
-    with suppress(KeyError, pa.ArrowException):  # it is a lambda, or invalid
-        pattern = "(?i)" + star["expr"]["literal"]["text"]
-        names = pa.array([column.name or "" for column in columns], pa.string())
-        matches = pc.match_substring_regex(names, pattern)  # RE2, as in DuckDB
-        return list(compress(columns, matches.to_pylist()))
-    return []
 
 
 def _qualified(name: Node) -> tuple[str, str]:
@@ -99,14 +72,13 @@ def _expands(item: Node, scope: Scope) -> bool:
 def generated_columns(table: Node, scope: Scope) -> tuple[Column, ...]:
     """The columns of VALUES or of a table function."""
     if table["type"] == "EXPRESSION_LIST":
-        by_column = zip(*map(operands, table["values"]), strict=False)
-        return tuple(Column(f"col{index}", terms=terms) for index, terms in enumerate(by_column))
+        return tuple(Column(f"col{index}") for index in range(len(table["values"][0])))
     name = table["function"]["function_name"].lower()
     is_single = name in ("range", "generate_series")
     if name == "unnest":
         is_single = not _expands({**table["function"], "alias": name}, scope)
     if is_single and table["with_ordinality"] == "WITHOUT_ORDINALITY":
-        return (Column(name, terms=(table["function"],)),)
+        return (Column(name),)
     return (Column(None),)
 
 
@@ -118,9 +90,7 @@ def with_names(rows: Relation, names: Sequence[str]) -> Relation:
     ]
     if len(names) <= len(known):
         return replace(rows, columns=(*columns, *rows.columns[len(names) :]))
-    first, *others = map(str.lower, names[len(known) :])
-    terms = rows.columns[len(known)].terms if len(rows.columns) > len(known) else ()
-    columns += [Column(first, terms=terms), *map(Column, others)]
+    columns += [Column(name.lower()) for name in names[len(known) :]]
     return replace(rows, columns=(*columns, Column(None)))
 
 

@@ -17,7 +17,6 @@ import pyarrow as pa
 from laminar.compute.map_sql.column_lists import (
     generated_columns,
     grouping_term,
-    matching_columns,
     output_columns,
     paired_columns,
     using_pairs,
@@ -35,14 +34,12 @@ from laminar.compute.map_sql.relations import (
     comparable,
     padded,
     positional,
-    unknown_columns,
 )
 from laminar.compute.map_sql.syntax import (
     Parser,
     arguments,
     column_paths,
     expressions,
-    operands,
     reads_by_name,
     table_name,
 )
@@ -63,10 +60,6 @@ class Inspection:
     ) -> None:
         self.findings: list[str] = []
         """Each names a clause, and says why it crosses partitions."""
-        self.referents: dict[int, Sequence[Column]] = {}
-        """What each column reference, star and subquery stands for, by the ``id`` of its node."""
-        self.matched: list[tuple[Column, Column]] = []
-        """The columns that USING, PIVOT and set operations convert to a common type."""
         self._parser = parser
         self._schemas = schemas
         self._keys = keys
@@ -130,17 +123,7 @@ class Inspection:
         scope = replace(scope, outputs=output_columns(node, scope))
         for clause in ("having", "qualify"):
             self._condition(node[clause], rows, scope, ctes)
-        self._prefer_aliases([node["having"]], scope)
         return replace(rows, columns=tuple(scope.outputs)), scope
-
-    def _prefer_aliases(self, having: object, scope: Scope) -> None:
-        """Outside the aggregates of HAVING, an alias hides a column of the same name."""
-        for node in operands(having):
-            path = node.get("column_names", ())
-            if len(path) == 1 and (aliased := scope.aliases.get(path[0].lower())):
-                self.referents[id(node)] = [Column(terms=(aliased,))]
-            elif not self._parser.is_aggregate(node):
-                self._prefer_aliases(node, scope)
 
     def _grouped(self, node: Node, rows: Relation, scope: Scope) -> Relation:
         clauses = [node[name] for name in ("select_list", "having", "qualify", "modifiers")]
@@ -184,13 +167,12 @@ class Inspection:
             self._report(f"{node['type']} cannot be checked")
             return Relation()
         first = self._query(node["left"], outer, ctes)
-        earlier = Relation((unknown_columns(with_names(first, node["aliases"]).columns),))
+        earlier = Relation()
         own_name = {node["cte_name"].lower(): lambda: earlier}
         step = self._query(node["right"], outer, {**ctes, **own_name})
-        self.matched += paired_columns(first, step, by_name=False)
         if first.sources or step.sources:
             self._report("WITH RECURSIVE sees only the rows of one partition")
-        columns = tuple(Column(column.name, terms=column.terms) for column in first.columns)
+        columns = tuple(Column(column.name) for column in first.columns)
         return Relation(columns, first.sources)
 
     def _set_operation(self, node: Node, left: Relation, right: Relation) -> Relation:
@@ -218,7 +200,6 @@ class Inspection:
         is_filter = kind != "UNION" and not right.sources
         if bool(left.sources) != bool(right.sources) and not is_filter:
             self._report(f"{clause} repeats rows that are not partitioned in each partition")
-        self.matched += pairs
         columns = []
         for first, second in pairs:
             keys = {(source, part) for source, part in first.keys if source in left.sources}
@@ -227,8 +208,8 @@ class Inspection:
                 keys = {(source, part) for source, part in keys if part in right_parts}
             nullable = first.padded or (second.padded and not is_filter)
             pads = frozenset([(object(), False)] if nullable else [])
-            origin, terms = common_origin(first, second), (*first.terms, *second.terms)
-            columns.append(Column(first.name, "", frozenset(keys), pads, origin, terms=terms))
+            origin = common_origin(first, second)
+            columns.append(Column(first.name, "", frozenset(keys), pads, origin))
         result = Relation(tuple(columns), left.sources or right.sources)
         if clause != "UNION ALL" and not result.groups_by_key(columns):
             self._report(f"{clause} does not compare the whole key")
@@ -280,7 +261,7 @@ class Inspection:
         for position, field in enumerate(self._schemas[name]):
             keys = frozenset((source, part) for part in range(len(key)) if key[part] == field.name)
             origin = Origin(name, position, field.type)
-            columns.append(Column(field.name.lower(), keys=keys, origin=origin, terms=(origin,)))
+            columns.append(Column(field.name.lower(), keys=keys, origin=origin))
         return Relation(tuple(columns), frozenset([source] if key else []))
 
     def _pivot(self, node: Node, outer: Scope, ctes: Ctes) -> Relation:
@@ -288,10 +269,7 @@ class Inspection:
         clauses, scope = [node["aggregates"], node["pivots"]], Scope(rows.columns, outer)
         self._expressions(clauses, rows, scope, ctes)
         if node["unpivot_names"]:
-            return Relation((unknown_columns(rows.columns),), rows.sources)
-        for pivot in node["pivots"]:
-            values = Column(terms=tuple(operands(pivot["entries"])))
-            self.matched += [(scope.value(key), values) for key in pivot["pivot_expressions"][:1]]
+            return Relation(sources=rows.sources)
         if node["groups"]:
             listed = {name.lower() for name in node["groups"]}
             groups = [column for column in scope.visible() if column.name in listed]
@@ -325,9 +303,7 @@ class Inspection:
         self._condition(node["condition"], both, scope, ctes)
         equalities = scope.equalities(node["condition"])
         for left_index, right_index in using:
-            pair = both.columns[left_index], both.columns[right_index]
-            self.matched.append(pair)
-            equalities.append((*pair, False))
+            equalities.append((both.columns[left_index], both.columns[right_index], False))
         kind, style = node["join_type"], node["ref_type"]
         if style == "ASOF" and node["using_columns"]:
             del equalities[-1:]  # the last column is compared by order
@@ -402,18 +378,12 @@ class Inspection:
             self._expressions([node], rows, scope, ctes)
 
     def _subquery(self, node: Node, scope: Scope, ctes: Ctes) -> Relation:
-        inner = self._query(node["subquery"]["node"], scope, ctes)
-        self.referents[id(node)] = positional(inner.columns)
-        return inner
+        return self._query(node["subquery"]["node"], scope, ctes)
 
     def _expressions(self, tree: object, rows: Relation, scope: Scope, ctes: Ctes) -> None:
-        """Inspect the column references, windows and subqueries below ``tree``."""
+        """Inspect the windows and subqueries below ``tree``."""
         for node in expressions(tree):
-            if node["class"] == "COLUMN_REF":
-                self.referents[id(node)] = [replace(scope, outputs=()).value(node)]
-            elif node["class"] == "STAR" and node["columns"]:
-                self.referents[id(node)] = matching_columns(node, scope)
-            elif node["class"] == "WINDOW":
+            if node["class"] == "WINDOW":
                 if not rows.groups_by_key(map(scope.value, node["partitions"])):
                     name = node["function_name"].removesuffix("_star")
                     self._report(f"the window {name}() OVER is not partitioned by the whole key")

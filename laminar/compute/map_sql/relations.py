@@ -64,10 +64,6 @@ class Column:
     origin: Origin | None = None
     hidden: bool = False
     """Whether USING has merged it with another column, so that only a qualified name finds it."""
-    terms: tuple[Origin | Node, ...] = ()
-    """The input columns and the expressions that provide its values, as far as they are known."""
-    among: tuple[Column, ...] = ()
-    """For columns of unknown names, the known columns that they may include."""
 
 
 Equality: TypeAlias = tuple[Column, Column, bool]
@@ -139,9 +135,6 @@ class Scope:
         """What is known about the value of an expression."""
         if node["class"] == "COLUMN_REF":
             return self._find([name.lower() for name in node["column_names"]])
-        return replace(self._computed(node), terms=(node,))
-
-    def _computed(self, node: Node) -> Column:
         if node["type"] == "OPERATOR_COALESCE":
             return reduce(coalesced, map(self.value, node["children"]))
         if node.get("function_name", "").lower() in _SELECTORS and not node["schema"]:
@@ -190,22 +183,13 @@ class Scope:
                     return Column()
             return found
         is_field = qualifier and any(column.name == path[0] for column in self.columns)
-        if is_field:
+        if is_field or any(column.name is None for column in visible):
             return Column()
-        if any(column.name is None for column in visible):
-            included = chain.from_iterable(column.among for column in visible)
-            return Column(terms=next((known.terms for known in included if known.name == name), ()))
         if not qualifier and name in self.aliases:
             node = self.aliases[name]
             others = {alias: aliased for alias, aliased in self.aliases.items() if alias != name}
             return Column() if node is None else replace(self, aliases=others).value(node)
         return Column() if self.parent is None else self.parent._find(path)
-
-
-def unknown_columns(among: Iterable[Column]) -> Column:
-    """Any number of columns, which may include those ``among`` under their own names."""
-    known = chain.from_iterable(column.among or [column] for column in among)
-    return Column(None, among=tuple(known))
 
 
 def positional(columns: Iterable[Column]) -> list[Column]:
@@ -226,8 +210,7 @@ def coalesced(left: Column, right: Column) -> Column:
     opposite = opposite and len(left.padded) == len(right.padded)
     exact = opposite or not (left.padded and right.padded)
     pads = left.padded & right.padded if exact else left.padded | right.padded
-    keys, terms = left.keys & right.keys, (*left.terms, *right.terms)
-    return Column(left.name, "", keys, pads, common_origin(left, right), terms=terms)
+    return Column(left.name, "", left.keys & right.keys, pads, common_origin(left, right))
 
 
 def common_origin(left: Column, right: Column) -> Origin | None:

@@ -85,6 +85,7 @@ class FinishedPartitions:
         if self.earlier is not None:
             self.earlier.check_inputs(manifest)
             manifest.identity = self.earlier.identity or self._identity
+            manifest.rules = self.earlier.rules
             await self._take_over(self.earlier, self._identity)
         saver = self._saver = Saver(self._output, manifest, self.resumed)
         failure: BaseException | None = None

@@ -6,6 +6,7 @@ The names of the fields below are stored, and never change.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -19,14 +20,14 @@ from laminar.compute.plan import ComputePlan, EarlierPlan
 from laminar.compute.resume.identity import Identity
 from laminar.errors import ResumeError
 from laminar.io.naming import MAP_MANIFEST_START
-from laminar.io.read.plan import Division
+from laminar.io.read.plan import Division, Rules
 from laminar.io.schema import selected, unpack_schema
 from laminar.io.target import File
 from laminar.partition.hash_names import HashName
 from laminar.support.format_versions import check_header
 
-FORMAT: Final = 3
-"""Since version 3, ``Identity.sent`` may have two digests."""
+FORMAT: Final = 4
+"""Since version 3, ``Identity.sent`` may have two digests. Version 4 adds ``rules``."""
 
 _INPUT_OPTIONS: Final = [
     *("INPUT", "--by"),
@@ -45,6 +46,11 @@ class _Input(msgspec.Struct):
     shuffled: bool
     columns: list[str] | None = None
     """Their names and types; version 1 lacks them."""
+
+    @property
+    def typed_columns(self) -> tuple[str, ...]:
+        typed = (column for column in self.columns or () if not column.endswith("string"))
+        return tuple(re.sub(r" \w+([\[(][^\[(]*)?$", "", column) for column in typed)
 
 
 class _Layout(msgspec.Struct, frozen=True):
@@ -77,6 +83,8 @@ class MapManifest(msgspec.Struct):
     division: Division = ()
     slices: tuple[Slice, ...] = ()
     """For ``map_batches``: the splits of the input, and the rows of each partition among them."""
+    rules: Rules = Rules.RELEASE_0_4
+    """Those of the run which began the work. Version 3 and earlier lack them."""
 
     @classmethod
     def of(
@@ -95,6 +103,7 @@ class MapManifest(msgspec.Struct):
             )
         options = resume_checks.option_values(spec, _OUTPUT_OPTIONS)
         manifest = cls(options, inputs, plan.hash, plan.partitions, cautious, identity)
+        manifest.rules = Rules.CURRENT
         if plan.slices:
             manifest.division = resume_checks.division_of(plan.inputs[0].plan)
             manifest.slices = plan.slices
@@ -140,7 +149,10 @@ class MapManifest(msgspec.Struct):
     def plan(self) -> EarlierPlan:
         """What makes a partition have the same rows again."""
         in_place = frozenset(name for name, given in self.inputs.items() if not given.shuffled)
-        return EarlierPlan(self.hash, self.partitions, in_place, self.division, self.slices)
+        typed = {name: given.typed_columns for name, given in self.inputs.items()}
+        return EarlierPlan(
+            self.hash, self.partitions, in_place, self.rules, typed, self.division, self.slices
+        )
 
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""

@@ -2,7 +2,7 @@
 
 Invariant: a file is skipped only if its folders or its table's log rule out all of its rows.
 Skipped files can still widen the type of a column, as far as a bounded sample reaches; a note says
-when it may not reach far enough. For when they make it text, see :mod:`.dirty_columns`.
+when it may not reach far enough.
 """
 
 from __future__ import annotations

@@ -66,7 +66,6 @@ from laminar.query.corrections.rules.times import (
 from laminar.query.corrections.rules.windows import frames, large, ranks
 from laminar.query.corrections.rules.windows.limits import limit_windows
 from laminar.query.corrections.struct_fields import narrowed_tables
-from laminar.query.corrections.text_uses import check_text_uses
 from laminar.query.engine import Engine
 from laminar.query.inputs.tables import Table
 from laminar.query.script import Script
@@ -235,15 +234,13 @@ def rewrite(
     """Correct a query. ``statements`` are any number of ``CREATE VIEW``, followed by the query.
 
     Raises :class:`~.faults.UncheckedError` if the query cannot be analysed,
-    :class:`~laminar.errors.QueryError` if it is refused, and
-    :class:`~.text_uses.UsedAsTextError` if it needs other types of ``tables``.
+    :class:`~laminar.errors.QueryError` if it is refused.
     """
     catalog = Catalog(engine, tables, user_functions, "".join(statements).lower())
     *views, query = _parse_statements(statements, catalog)
     try:
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
-        check_text_uses(root, catalog)
         passed = passed_columns(root, catalog)
         widths = wide_rows.Widths(root, catalog)
         for first_rule in _FIRST_RULES:

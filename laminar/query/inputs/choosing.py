@@ -19,7 +19,6 @@ from laminar.batch.planner.input_schema import ExistingOutput
 from laminar.batch.planner.inputs import input_files, naming_input, output_texts
 from laminar.batch.planner.planning import FileListing, InputPlanner
 from laminar.batch.planner.request import PlanRequest
-from laminar.io.read.dirty_columns import TextUses
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.selection import can_prune, groups_in, known_of
 from laminar.io.read.sources import SourceFile
@@ -66,8 +65,6 @@ class QueryInput:
         self._query_text = _searchable_text(job)
         request = PlanRequest(self._spec, cautious)
         self._planner = InputPlanner(request, listing, stored, keep_footers=True)
-        self._has_final_types = True
-        self._dirty_columns: set[str] = set()
         self._chosen_names: set[str] = set()
         self._table: Table | None = None
         """The table of the chosen files, until more are chosen."""
@@ -84,11 +81,6 @@ class QueryInput:
         """Whether any file is chosen."""
         return bool(self._chosen_names)
 
-    @property
-    def named_dirty_columns(self) -> list[str]:
-        """The columns in the query's text that skipped files would have made text."""
-        return [column for column in self._dirty_columns if column in self._query_text]
-
     def table(self) -> Table:
         """Return the table of the chosen files. Raises the errors of a batch job's planner."""
         if self._table is not None:
@@ -96,15 +88,11 @@ class QueryInput:
         selection: Hashable = True if self.is_whole else frozenset(self._chosen_names)
         if (stand_in := self._planner.selection.stand_in) and not self.is_whole:
             selection = (selection, stand_in.name)
-        typing = (self._planner.text_uses, self._planner.is_fallback)
-        key = (self.name, frozenset(self._output_texts), selection, typing)
+        key = (self.name, frozenset(self._output_texts), selection)
         with naming_input(self.name):
             table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
         if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
             table = replace(table, is_plain=False, has_file_column=True)
-        self._dirty_columns |= table.dirty_columns
-        if self._has_final_types:
-            table = replace(table, dirty_columns=frozenset())
         self._table = replace(
             table, time_zone=self._job.session.time_zone, listed_files=len(self.files)
         )
@@ -121,20 +109,6 @@ class QueryInput:
         if file is not None:
             self._planner.selection.stand_in = file
             self._table = None
-
-    def keep_as_text(self, columns: frozenset[str], *, is_final: bool) -> None:
-        """Let skipped files make these columns text. Call this before :meth:`table`.
-
-        Unless the choice ``is_final``, the table names its other dirty columns.
-        """
-        self._planner.text_uses = TextUses(required=columns)
-        self._has_final_types = is_final
-
-    def fall_back_to_all(self) -> None:
-        """Choose every file for its columns and types, with a note on those that become text."""
-        if not self.is_whole:
-            self._planner.is_fallback = True
-            self.choose_all()
 
     def choose_all(self) -> None:
         """Choose every file of the input."""
@@ -171,8 +145,7 @@ class QueryInput:
         """Open the chosen files, and plan how to read them."""
         chosen_files = [file for file in self.files if file.name in self._chosen_names]
         plan, facts = self._planner.plan(chosen_files, likely=self._job.text)
-        table = Table.of(self.name, self._spec, plan, facts)
-        return replace(table, dirty_columns=self._planner.dirty_columns), facts
+        return Table.of(self.name, self._spec, plan, facts), facts
 
     def _add(self, files: Sequence[SourceFile]) -> bool:
         """Choose ``files``. Returns whether any is new."""

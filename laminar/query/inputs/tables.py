@@ -84,8 +84,6 @@ class Table:
     """The zone that replaces the zones of the table's timestamps."""
     avoids_views: bool = False
     """Whether scans give large strings where they would otherwise give string views."""
-    dirty_columns: frozenset[str] = frozenset()
-    """In lower case, the columns that would be text with the skipped files."""
     is_sample: bool = False
     """Whether the query will be compiled again, with the types of the files that it needs."""
     listed_files: int = 0

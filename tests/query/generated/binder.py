@@ -30,7 +30,6 @@ def engine_with(folder, paths, time_zone=None):
             name=name,
             private_name=f"input {name}",
             schema=rows.schema,
-            dirty_columns=(),
             is_sample=True,
             number=len(tables),
             plan=SimpleNamespace(layout=Layout(pack_schema(rows.schema), (), row_bytes=8)),

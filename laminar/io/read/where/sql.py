@@ -97,13 +97,6 @@ class Engine:
             impure |= callers
         return impure
 
-    def signatures(self) -> list[list[str]]:
-        """For each overload of a scalar function: its name, result type and parameter types."""
-        overloads = """SELECT concat_ws(';', lower(function_name), return_type,
-            array_to_string(parameter_types, ';')) FROM duckdb_functions()
-            WHERE function_type = 'scalar'"""
-        return [overload.split(";") for overload in self._query(overloads)]
-
     def _statement(self, sql: str) -> Node:
         (text,) = self._query(f"SELECT json_serialize_sql({literal(sql)})")
         parsed: Node = json.loads(text)

@@ -85,8 +85,6 @@ class Catalog:
         """The faults of DataFusion that the user's text would meet. Binder and rules add them."""
         self.notes: list[str] = []
         """What the user should know about parts of the query that are ignored."""
-        self.dirty_columns: dict[Column, tuple[str, str]] = {}
-        """The input and the name of each scanned column in :attr:`Table.dirty_columns`."""
         self._engine = engine
         self._expression_types: dict[Expr, pa.DataType] = {}
         self._query_schemas: dict[str, pa.Schema] = {}

@@ -224,9 +224,6 @@ def _bind_scan(table: Table, scope: Scope) -> BoundRelation:
     """Bind an input table, with a hidden column for each file function that the query mentions."""
     fields = [times.stored_field(table.name, field, scope.catalog) for field in table.schema]
     entries = [Entry(None, column.name, column) for column, _ in fields]
-    for column, _ in fields:
-        if (name := column.name.lower()) in table.dirty_columns:
-            scope.catalog.dirty_columns[column] = (table.name, name)
     file_functions = {
         "input_file_name": (Column("file", pa.string()), quoted(FILE_COLUMN)),
         "file_row_index": (Column("row", pa.int64()), "file_row_index()"),
