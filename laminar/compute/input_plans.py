@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import pyarrow as pa
 
@@ -14,7 +14,9 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query
 from laminar.compute.plan import EarlierPlan, with_select
+from laminar.errors import ColumnTypeError, ConfigError
 from laminar.io.dialects.hugging_face import features_of, with_features
+from laminar.io.read.doubts import check_sortable
 from laminar.io.read.plan import Plan, Rules
 from laminar.io.schema import physical_schema, selected, unpack_schema
 
@@ -68,6 +70,25 @@ class InputPlans:
         for name, needed in self.needed.items():
             self.specs[name] = with_select(self.specs[name], needed)
         self._plan(self.needed)
+
+    def check_text_uses(self, function: object, schemas: Mapping[str, pa.Schema]) -> None:
+        """Refuse a query that would misread text, and a result that is sorted by doubtful text.
+
+        Of a Python function, only the names of the sort keys are known.
+        """
+        texts = {name: plan.texts for name, plan in self.plans.items()}
+        try:
+            if not isinstance(function, Query):
+                for facts in texts.values():
+                    check_sortable(self._spec.sort_columns, facts.doubts)
+            elif self._rules.since_0_8:
+                from laminar.compute import query_plan
+
+                query_plan.check_text_uses(function, self._spec, schemas, texts)
+        except ConfigError as error:
+            if any(facts.depends_on_sample(error) for facts in texts.values()):
+                raise ColumnTypeError(str(error)) from error  # the job plans again, from all rows
+            raise
 
     def _plan(self, names: Iterable[str]) -> None:
         for name in names:

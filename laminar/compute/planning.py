@@ -50,6 +50,7 @@ def plan_compute(
     keys = reading.keys
     function = packed.load()  # fail before the shuffle if it does not load
     if isinstance(function, BatchFunction):
+        reading.check_text_uses(function, {})
         return plan_slices(spec, reading, function.batch_rows, earlier)
     if isinstance(function, Query):
         from laminar.compute import query_plan  # DuckDB is slow to import
@@ -62,6 +63,7 @@ def plan_compute(
         empty = [name for name in keys if _is_empty(specs[name], plans[name])]
         schemas = aligned(stored, keys, empty)
     schemas = {name: reading.for_function(name, schema) for name, schema in schemas.items()}
+    reading.check_text_uses(function, schemas)
     query = query_plan.plan_query(function, spec, schemas) if isinstance(function, Query) else None
 
     if earlier is not None:

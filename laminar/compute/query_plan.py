@@ -15,7 +15,7 @@ from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.output.result_layout import check_result_types, result_layout
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query, user_code
-from laminar.compute.map_sql.column_types import restored
+from laminar.compute.map_sql.column_types import readable, restored
 from laminar.compute.map_sql.cross_partition import Inspection
 from laminar.compute.map_sql.database import Database
 from laminar.compute.map_sql.plan import QueryPlan
@@ -25,8 +25,10 @@ from laminar.compute.map_sql.used_columns import used_columns
 from laminar.errors import ConfigError, JobError
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import map_fields, with_tag
+from laminar.io.read.plan import TextFacts
 from laminar.io.read.where.row_filter import time_zone
-from laminar.io.read.where.sql import SqlError
+from laminar.io.read.where.sql import SqlError, identifier
+from laminar.io.read.where.text_checks import check_texts
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
 
@@ -54,6 +56,25 @@ def needed_columns(
     return {}
 
 
+def check_text_uses(
+    query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema], texts: Mapping[str, TextFacts]
+) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` if the query would misread text."""
+    tables = {name: (readable(schema, set()), texts[name]) for name, schema in schemas.items()}
+    with Database(QueryPlan()) as database:
+        sql = query.sql
+        try:
+            with suppress(duckdb.Error):  # plan_query reports it
+                check_texts(database.connect, sql, tables)
+                if spec.sort_columns:
+                    *first, last = (it.query for it in database.connection.extract_statements(sql))
+                    keys = ", ".join(map(identifier, spec.sort_columns))
+                    view = f'CREATE TEMP VIEW "the result" AS {last}\n; FROM "the result"'
+                    check_texts(database.connect, f"{''.join(first)}{view} ORDER BY {keys}", tables)
+        except SqlError as error:
+            raise ConfigError(f"--sql: {error}") from error
+
+
 def plan_query(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> QueryPlan:
     """Raises a :class:`~laminar.errors.JobError` if the query or its result is invalid."""
     plan, limit = _with_time_zone(schemas), spec.memory_limit_bytes
@@ -74,12 +95,11 @@ def plan_query(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) ->
     single = spec.partitions == 1 and spec.compute and not spec.compute.choose_partitions
     if not findings or query.per_partition or single:
         return plan
-    warning = (
-        "warning: the query runs once per partition, so its result may differ from that of one "
+    raise ConfigError(
+        "the query would run once per partition, so its result may differ from that of one "
         f"query over all rows: {'; '.join(findings)}. Use `laminar sql` to query all rows, or "
-        "pass --per-partition if this is intended"
+        "pass --per-partition for a result per partition"
     )
-    return replace(plan, warnings=(warning, *plan.warnings))
 
 
 def _inspect(

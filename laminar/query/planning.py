@@ -29,6 +29,7 @@ from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarErro
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.compiling import Compiled, compile_query
+from laminar.query.corrections.algebra.expressions import quoted
 from laminar.query.corrections.binding.syntax import split
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.passed_columns import with_meanings
@@ -124,11 +125,12 @@ def _open_plan(
     with temporary_folder() as root:
         folders = (root / str(number) for number in count())  # a new one for each engine
         try:
-            plan, engine = _plan_with_stand_ins(job, inputs, folders)
-        except (ConfigError, InputError, QueryError) as error:
-            if isinstance(error, ColumnTypeError) or _all_files_are_chosen(inputs):
+            plan, engine = _plan_with_any_files(job, inputs, folders)
+        except ColumnTypeError:
+            if cautious:
                 raise
-            plan, engine = _plan_with_all_files(job, inputs, folders, error)
+            inputs = list(used_inputs(job, listings, cache, cautious=True))
+            plan, engine = _plan_with_any_files(job, inputs, folders)
         files = {name: listing.files for name, listing in listings.items()}
         for query_input in inputs:
             files[query_input.name] = list(query_input.files)
@@ -162,10 +164,16 @@ def _plan_with_stand_ins(
     raise error
 
 
-def _plan_with_all_files(
-    job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path], error: LaminarError
+def _plan_with_any_files(
+    job: SqlJob, inputs: Sequence[QueryInput], folders: Iterator[Path]
 ) -> tuple[QueryPlan, Engine]:
-    """Raises ``error``, that of a plan with fewer files, if all files do not help."""
+    """Plan with few files, or else with all. If they do not help, the first error is raised."""
+    try:
+        return _plan_with_stand_ins(job, inputs, folders)
+    except (ConfigError, InputError, QueryError) as caught:
+        if isinstance(caught, ColumnTypeError) or _all_files_are_chosen(inputs):
+            raise
+        error = caught
     for query_input in inputs:
         query_input.choose_all()  # the other files may have the missing column or type
     try:
@@ -284,6 +292,8 @@ def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine
     try:
         compiled = compile_query(engine, statements, tables_by_name, frozenset(job.function_names))
     except QueryError as error:
+        if any(table.plan.texts.depends_on_sample(error) for table in tables):
+            raise ColumnTypeError(str(error)) from error
         if (wide_job := job.widened_after(error, is_planning=True)) is None:
             raise
         return _compile(wide_job, tables, folder / "wide")
@@ -351,6 +361,11 @@ def _plan_with_tables(
     if job.writes_files:
         # This raises if the result cannot be written with the job's output options.
         result_layout(job.spec, empty_batch(physical_schema(plan.schema, ())))
+    if job.spec.sort_columns and any(table.plan.texts.doubts for table in tables):
+        *views, query, _ = split(f"{job.text}\n; SELECT 1")  # without its semicolon
+        keys = ", ".join(map(quoted, job.spec.sort_columns))
+        ordered = ";\n".join([*views, f"SELECT * FROM ({query}\n) ORDER BY {keys}"])
+        _compile(replace(job, text=ordered), tables, next(folders))  # refuses a doubtful key
     partitions = job.partitions or partition_count(plan, pruner, engine.memory, job.spec.cores)
     return replace(plan, partitions=partitions, notes=tuple(notes)), engine
 

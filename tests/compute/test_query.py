@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from decimal import Decimal
 from uuid import UUID
@@ -14,7 +15,7 @@ import pytest
 from laminar import map_partitions
 from laminar.compute.function import Query
 from laminar.compute.function_input import FunctionInput
-from laminar.errors import FunctionError, OutputError
+from laminar.errors import ConfigError, FunctionError, OutputError
 from laminar.io.naming import part_name
 from laminar.io.output_options import OutputOptions
 from laminar.io.schema import unpack_schema
@@ -62,11 +63,11 @@ def read(path):
 
 
 @pytest.mark.slow
-def test_the_command_warns_when_quiet_and_ignores_the_machines_zone_and_calendar(tmp_path):
+def test_the_command_ignores_the_machines_zone_and_calendar(tmp_path):
     write(tmp_path, k=[1], at=[EVENING.replace(tzinfo=None)])
     sql = 'select epoch("at"::timestamptz) s, year("at"::timestamptz) y from rows limit 1'
-    command = "map --input rows=rows.arrow --by rows=k --out out --workers 1 --quiet --sql"
-    run = subprocess.run(
+    command = "map --input rows=rows.arrow --by rows=k --out out --workers 1 --per-partition --sql"
+    subprocess.run(
         [sys.executable, "-m", "laminar.cli", *command.split(), sql],
         cwd=tmp_path,
         env=os.environ | {"TZ": "Asia/Bangkok", "LC_ALL": "th_TH.UTF-8"},
@@ -75,8 +76,6 @@ def test_the_command_warns_when_quiet_and_ignores_the_machines_zone_and_calendar
         check=True,
     )
     assert found(tmp_path / "out").to_pylist() == [{"s": EVENING.timestamp(), "y": 2026}]
-    (line,) = run.stderr.splitlines()
-    assert all(word in line for word in ("warning", "LIMIT", "laminar sql", "--per-partition"))
 
 
 @pytest.mark.slow
@@ -90,11 +89,12 @@ def test_the_command_warns_when_quiet_and_ignores_the_machines_zone_and_calendar
         (Query("from rows order by k"), 1, None),
     ],
 )
-async def test_only_an_unintended_cross_partition_query_warns(
+async def test_only_an_unintended_cross_partition_query_is_refused(
     compute, rows, query, partitions, why
 ):
-    results = await compute(query, rows, partitions=partitions)
-    assert [why in warning for warning in results.warnings] == ([True] if why else [])
+    refusal = pytest.raises(ConfigError, match=f"{why}.*laminar sql.*--per-partition")
+    with refusal if why else nullcontext():
+        assert not (await compute(query, rows, partitions=partitions)).warnings
 
 
 async def test_only_the_used_columns_and_the_key_are_read(compute, tmp_path):

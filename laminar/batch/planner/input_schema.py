@@ -19,9 +19,12 @@ from laminar.errors import ConfigError, InputError
 from laminar.io.commit.tables import Table, as_stored
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.nested import leaves
-from laminar.io.read.dataset import unify
+from laminar.io.read.dataset import doubtful_columns, unify
+from laminar.io.read.doubts import check_sortable
 from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.plan import TextFacts
 from laminar.io.read.reconcile import reconcile
+from laminar.io.read.selection import untyped_columns
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.where.row_filter import RowFilter, columns_in
 from laminar.io.schema import (
@@ -64,6 +67,7 @@ class ResolvedInput(NamedTuple):
     notes: tuple[str, ...]
     row_filter: RowFilter | None
     """The condition of ``--where``, bound to the schema."""
+    texts: TextFacts
 
     def with_notes(self, *notes: str) -> ResolvedInput:
         """A copy with further notes for the user."""
@@ -81,6 +85,7 @@ def resolve_schema(
     ``skipped`` are the files of the input that the job does not read.
     """
     spec = request.spec
+    valueless = untyped_columns(facts)
     facts = unify(
         facts,
         existing_output.schema,
@@ -110,13 +115,19 @@ def resolve_schema(
             schema = resumed_schema
             packed_schema = request.schema
 
+    texts = TextFacts()
+    if request.rules.since_0_8:
+        undecided = {name for fact in facts if fact.pieces for name in fact.undecided}
+        texts = TextFacts(doubtful_columns(facts), (*valueless - undecided,), (*undecided,))
+    check_sortable(spec.sort_columns, texts.doubts)
     row_filter = None
     if spec.reading.where is not None:
         derived_names = [column.name for column in spec.writing.derived]
         read = without(schema, derived_names)
-        row_filter = _bind_filter(spec.reading.where, read, facts, is_resumed=request.is_resumed)
+        checked = texts if request.rules.since_0_8 else None
+        row_filter = _bind_filter(spec.reading.where, read, facts, checked, request.is_resumed)
         notes += row_filter.notes
-    return ResolvedInput(facts, schema, packed_schema, notes, row_filter)
+    return ResolvedInput(facts, schema, packed_schema, notes, row_filter, texts)
 
 
 def named_columns(spec: JobSpec) -> tuple[str, ...]:
@@ -190,19 +201,23 @@ def _type_change_notes(before: pa.Schema, after: pa.Schema, purpose: str) -> tup
 
 
 def _bind_filter(
-    where: str, schema: pa.Schema, facts: Sequence[FileFacts], *, is_resumed: bool
+    where: str,
+    schema: pa.Schema,
+    facts: Sequence[FileFacts],
+    texts: TextFacts | None,
+    is_resumed: bool,
 ) -> RowFilter:
     """Bind ``where`` to the schema. If types were inferred, an error says how to declare them."""
     columns = columns_in(where)
     try:
-        return RowFilter(where, schema, facts[0].source.name, allow_polars=is_resumed)
+        return RowFilter(where, schema, facts[0].source.name, texts=texts, allow_polars=is_resumed)
     except ConfigError as error:
         for name, _ in facts[0].constants:
             if name in columns:
                 raise ConfigError(
                     f"{error}; {spell('--folder-types')} sets the type of {name!r}"
                 ) from error
-        if all(file.source.format != "csv" for file in facts):
+        if all(file.source.format != "csv" for file in facts) or spell("--csv-types") in str(error):
             raise
         types = [f"{field.name!r} is {field.type}" for field in selected(schema, columns)]
         raise ConfigError(

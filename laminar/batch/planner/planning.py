@@ -279,7 +279,7 @@ class InputPlanner:
         if len(chosen) == len(all_files):
             file_count = min(file_count, plan.files)  # without empty text files
         notes = (*self._listing_notes, *plan.notes)
-        return replace(plan, files=file_count, notes=notes), resolved.facts
+        return replace(plan, files=file_count, notes=notes, texts=resolved.texts), resolved.facts
 
     def _resolve_schema(
         self, facts: Sequence[FileFacts], chosen: Sequence[SourceFile]

@@ -48,7 +48,7 @@ def register(add_parser: Adder) -> None:
     add(
         "--per-partition",
         action="store_true",
-        help="do not warn about clauses that apply to each partition separately",
+        help="allow clauses that apply to each partition separately",
     )
     add(
         "--resume",

@@ -35,7 +35,7 @@ class Database:
         """Without a ``spill_dir``, a query that exceeds its memory fails."""
         self._plan = plan
         self._spill_dir = spill_dir
-        self.connection = self._open()
+        self.connection = self.connect()
 
     def __enter__(self) -> Self:
         return self
@@ -74,7 +74,8 @@ class Database:
             fields = relation.limit(0).to_arrow_table().schema
             return pa.schema(map(pa.Field.with_name, fields, relation.columns))
 
-    def _open(self) -> Any:
+    def connect(self) -> Any:
+        """Open another database with the same settings."""
         settings: Any = {
             "threads": 1,
             "python_enable_replacements": False,
@@ -91,7 +92,7 @@ class Database:
     ) -> Iterator[tuple[Any, _Tables]]:
         statements = [statement.type.name for statement in self.connection.extract_statements(sql)]
         # Tables and settings that a script creates must not reach the next partition.
-        opened = self.connection.cursor() if statements == ["SELECT"] else self._open()
+        opened = self.connection.cursor() if statements == ["SELECT"] else self.connect()
         with closing(opened) as connection:
             tables = _Tables(connection, memory_bytes, self._plan)
             try:

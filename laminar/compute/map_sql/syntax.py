@@ -49,16 +49,6 @@ class Parser:
         return False
 
 
-def nodes(tree: Any) -> Iterator[Node]:
-    """All nodes of a tree, of any kind."""
-    if isinstance(tree, dict):
-        yield tree
-        tree = list(tree.values())
-    if isinstance(tree, list):
-        for value in tree:
-            yield from nodes(value)
-
-
 def operands(tree: Any) -> Iterator[Node]:
     """The expressions directly below a node or in a list, outside the bodies of subqueries."""
     if isinstance(tree, dict):

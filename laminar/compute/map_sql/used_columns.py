@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from laminar.compute.map_sql.syntax import expressions, nodes, ordinal, reads_by_name, table_name
-from laminar.io.read.where.sql import Node
+from laminar.compute.map_sql.syntax import expressions, ordinal, reads_by_name, table_name
+from laminar.io.read.where.sql import Node, nodes
 
 
 def used_columns(query: Node, inputs: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:

@@ -141,6 +141,22 @@ class Layout:
 
 
 @dataclass(frozen=True, slots=True)
+class TextFacts:
+    """What is known of the CSV columns that are text, although that was not declared."""
+
+    doubts: Mapping[str, str] = field(default_factory=dict)
+    """See :mod:`.doubts`."""
+    valueless: tuple[str, ...] = ()
+    """The columns that have only nulls."""
+    undecided: tuple[str, ...] = ()
+    """The columns to which the rows after the samples may give another type."""
+
+    def depends_on_sample(self, error: Exception) -> bool:
+        """Whether ``error`` names an undecided column."""
+        return any(name in str(error) for name in self.undecided)
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """Everything decided before the first row is read."""
 
@@ -154,6 +170,7 @@ class Plan:
     """Notes for the user: what the output format cannot keep, and columns that no file has."""
     create_table: str | None = None
     """The statement that registers the output in Spark."""
+    texts: TextFacts = field(default_factory=TextFacts)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "notes", tuple(map(without_secrets, self.notes)))

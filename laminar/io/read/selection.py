@@ -78,7 +78,7 @@ class Selection:
         Of the others, those whose partition values occur in the text ``likely`` come first.
         """
         facts = inspect_all(chosen, self._inspected, self._report, write=write)
-        if len(chosen) == len(self.sources) or (facts and not _lacks_types(facts)):
+        if len(chosen) == len(self.sources) or (facts and not untyped_columns(facts)):
             return facts
         others = without_files(self.sources, chosen)
         if facts:
@@ -280,13 +280,13 @@ def without_files(sources: Iterable[SourceFile], others: Iterable[SourceFile]) -
     return [source for source in sources if source.name not in names]
 
 
-def _lacks_types(facts: Sequence[FileFacts]) -> bool:
-    """Whether some column has no type in any file, because it has no value."""
+def untyped_columns(facts: Sequence[FileFacts]) -> set[str]:
+    """The columns that have no type in any file, because they have no value."""
     names = _untyped_columns(facts[0]) if facts[0].source.schema is None else set()
     for fact in facts[1:]:
         if names:
             names &= _untyped_columns(fact)
-    return bool(names)
+    return names
 
 
 def _untyped_columns(fact: FileFacts) -> set[str]:

@@ -28,6 +28,7 @@ from laminar.query.corrections.algebra.relations import Filter, Join, Project, R
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.fields import check_statement
 from laminar.query.corrections.binding.queries import bind_statements
+from laminar.query.corrections.doubtful_uses import check_doubtful_uses
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.passed_columns import PassedColumn, passed_columns
 from laminar.query.corrections.rules import isolation, sharing, wide_rows
@@ -241,6 +242,7 @@ def rewrite(
     try:
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
+        check_doubtful_uses(root, catalog)
         passed = passed_columns(root, catalog)
         widths = wide_rows.Widths(root, catalog)
         for first_rule in _FIRST_RULES:

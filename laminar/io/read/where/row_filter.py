@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.arrow.nested_types import any_type
 from laminar.errors import ConfigError, InputError
 from laminar.io.nested import decoded_type
+from laminar.io.read.plan import TextFacts
 from laminar.io.read.where.bounds import Known
 from laminar.io.read.where.polars_migration import polars_columns, polars_mask, polars_supports
 from laminar.io.read.where.pruning import Pruner
@@ -28,9 +29,11 @@ from laminar.io.read.where.sql import (
     SqlError,
     column_name,
     columns_of,
+    connect,
     descendants,
     has_nanoseconds,
 )
+from laminar.io.read.where.text_checks import check_texts
 from laminar.io.schema import as_decimal128, check_columns, physical_type
 from laminar.partition.gather import filter_rows
 from laminar.support.option_names import spell
@@ -49,6 +52,7 @@ _CLOCK: Final = re.compile(
 class RowFilter:
     """Filters batches that have the condition's columns.
 
+    With ``texts``, the condition must pass :mod:`.text_checks`, which the planner asks for.
     For a resumed job, ``allow_polars`` accepts a condition that only polars can evaluate, and
     ``legacy`` prefers polars.
 
@@ -62,6 +66,7 @@ class RowFilter:
         schema: pa.Schema,
         name: str,
         *,
+        texts: TextFacts | None = None,
         allow_polars: bool = False,
         legacy: bool = False,
     ) -> None:
@@ -77,6 +82,12 @@ class RowFilter:
                 raise ConfigError(
                     f"{spell('--where')} cannot compare column {field.name!r}: {field.type}"
                 )
+        if texts is not None:
+            try:
+                query = f"SELECT ({where}\n) FROM rows"
+                check_texts(connect, query, {"rows": (self._schema, texts)})
+            except SqlError as error:
+                raise self._refusal(error) from error
         self._bound: tuple[Engine, Node] | None = None
         try:
             self._bound = self._bind()

@@ -39,6 +39,13 @@ class SqlError(Exception):
     """An expression cannot be parsed or evaluated. The message is one line."""
 
 
+def connect() -> Any:
+    """A new database."""
+    import duckdb
+
+    return duckdb.connect(config=_SETTINGS)
+
+
 class Engine:
     """One in-memory connection. Its methods raise :class:`SqlError`."""
 
@@ -46,7 +53,7 @@ class Engine:
         import duckdb
 
         self._errors = duckdb.Error
-        self._connection: Any = duckdb.connect(config=_SETTINGS)
+        self._connection = connect()
         self._query(f"SET TimeZone = {literal(zone)}")
         self._query("SET error_on_division_by_zero = false; SET enable_progress_bar = false")
         self._template = self._statement("SELECT 1")
@@ -109,6 +116,16 @@ class Engine:
             return [row[0] for row in self._connection.execute(sql).fetchall()]
         except self._errors as error:
             raise SqlError(str(error).partition("\n")[0]) from error
+
+
+def nodes(tree: Any) -> Iterator[Node]:
+    """All nodes of a tree, of any kind."""
+    if isinstance(tree, dict):
+        yield tree
+        tree = list(tree.values())
+    if isinstance(tree, list):
+        for value in tree:
+            yield from nodes(value)
 
 
 def children(node: Any) -> Iterator[Node]:
