@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import uuid
 import weakref
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
+from urllib.parse import unquote
 
 import ibis
 import numpy as np
@@ -18,7 +20,7 @@ import sqlglot
 from ibis.backends import NoUrl, SupportsTempTables
 from ibis.backends.sql import SQLBackend
 from ibis.common.exceptions import TableNotFound
-from ibis.util import gen_name, normalize_filenames
+from ibis.util import gen_name, normalize_filenames, promote_list
 from pyarrow.dataset import Dataset
 
 from laminar import __version__
@@ -146,7 +148,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         name = table_name or gen_name("read")
         is_named = isinstance(data, str | os.PathLike | list | tuple)
         if is_named and not str(data).startswith("iceberg:"):
-            data = normalize_filenames(data)  # the working directory may change
+            data = normalize_filenames(list(map(_path, promote_list(data))))
         self.context.register(name, data, **options)
         return self.table(name)
 
@@ -177,7 +179,12 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
     ) -> None:
         """The workers write the folder ``path``, with the output options of ``Context.sql``."""
         query, functions = self._typed(expr, params)
-        self.raw_sql(query, udfs=functions, out=path, **kwargs)
+        self.raw_sql(query, udfs=functions, out=_path(path), **kwargs)
+
+    def to_csv(self, expr: ibis.Table, /, path: Any, *, params: Any = None, **kwargs: Any) -> None:
+        """This process writes one file."""
+        target = _path(path) if isinstance(path, str | os.PathLike) else path
+        super().to_csv(expr, target, params=params, **kwargs)
 
     def to_parquet_dir(
         self, expr: ibis.Table, /, directory: Any, *, params: Any = None, **kwargs: Any
@@ -191,7 +198,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         """The workers write the files of one commit. ``mode`` is as for ``write_deltalake``."""
         from deltalake import DeltaTable
 
-        mode, path = kwargs.pop("mode", "error"), user_path(path).rstrip("/")
+        mode, path = kwargs.pop("mode", "error"), _path(path).rstrip("/")
         if mode not in ("error", "append", "overwrite", "ignore"):
             raise ConfigError(f"mode must be error, append, overwrite or ignore, got {mode!r}")
         if mode in ("error", "ignore") and DeltaTable.is_deltatable(path):
@@ -302,6 +309,12 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         self._unused.append(name)
 
 
+def _path(given: Any) -> str:
+    """A remote URI, or an absolute path: the working directory may change."""
+    local = re.fullmatch(r"(?is)file:(?://localhost|//|(?!//))(/.*)", os.fspath(given))
+    return user_path(unquote(local[1]) if local else given)
+
+
 def _ibis_type(field: pa.Field[Any]) -> Any:
     """Ibis does not know Arrow's type for UUIDs. Within lists and structs, they become bytes."""
 
@@ -336,7 +349,14 @@ def _cast(values: Any, kind: pa.DataType) -> Any:
     if pa.types.is_duration(kind) and pa.types.is_interval(values.type):
         return _as_durations(values, kind)
     rounds = {"allow_time_truncate": True, "allow_float_truncate": pa.types.is_floating(kind)}
-    return values.cast(options=pc.CastOptions(kind, **rounds))
+    converted = values.cast(options=pc.CastOptions(kind, **rounds))
+    is_seconds = kind == pa.duration("s") and pa.types.is_duration(values.type)
+    if is_seconds and converted.cast(values.type) != values:
+        raise QueryError(
+            "an interval has a fraction of a second, but Ibis gives it the unit of seconds: keep "
+            "the fraction with as_unit('us'), or count whole seconds with cast('int64')"
+        )
+    return converted
 
 
 def _as_durations(intervals: Any, kind: pa.DataType) -> Any:

@@ -3,6 +3,7 @@
 import itertools
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from random import Random
 
 import ibis
 import pyarrow as pa
@@ -11,6 +12,7 @@ from ibis import _
 from ibis.common.exceptions import UnsupportedOperationError
 
 from laminar.errors import QueryError
+from tests.seeds import seeds
 
 pytestmark = [
     pytest.mark.slow,
@@ -52,13 +54,13 @@ COLUMNS = {
     "decimal divisor": ((_.n / 10).cast("decimal(5, 2)") / Decimal("0.1"), [1, 2, 3]),
     "decimal that ends in zeros": (_.n / Decimal(100), [0.01, 0.02, 0.03]),
     "integer by decimal": (_.n * 7 / Decimal("0.07"), [100, 200, 300]),
-    "elapsed microseconds": (ELAPSED.cast("int64") / 3600e6, [0, 68, 193]),
+    "elapsed seconds": (ELAPSED.as_unit("s").cast("int64") / 3600, [0, 68, 193]),
     "elapsed fraction": (
         (_.ts + ibis.interval(milliseconds=1500) - _.ts).as_unit("ms").cast("int64"),
         [1500] * 3,
     ),
     "unit converted by hand": (
-        (_.ts - (ELAPSED.cast("int64") // 1000).as_interval("ms")),
+        (_.ts - (ELAPSED.cast("int64") * 1000).as_interval("ms")),
         [STAMPS[0]] * 3,
     ),
     "days above an integer": (ELAPSED.days > 2, [False, False, True]),
@@ -151,14 +153,43 @@ ROUND_TRIPS = {
 @pytest.mark.parametrize("round_trip", ROUND_TRIPS.values(), ids=ROUND_TRIPS)
 @pytest.mark.parametrize(
     ("gap", "bound", "expected"),
-    [(DAYS, ibis.interval(days=3), 8), (ELAPSED, ibis.interval(seconds=300_000), 193 * 3600e6)],
+    [(DAYS, ibis.interval(days=3), 8), (ELAPSED, ibis.interval(seconds=300_000), 193 * 3600)],
     ids=["dates", "timestamps"],
 )
 def test_a_difference_keeps_its_unit(round_trip, gap, bound, expected, t):
     gaps = round_trip(t.mutate(x=gap))
     if gaps.x.type().is_interval():
-        bound = bound.as_unit(gaps.x.type().unit.short)
-    assert gaps.filter(_.x > bound).x.cast("int64").to_list() == [expected]
+        bound, unit = bound.as_unit(gaps.x.type().unit.short), bound.type().unit.short
+        found = gaps.filter(_.x > bound).x.as_unit(unit)
+    else:
+        found = gaps.filter(_.x > bound).x
+    assert found.cast("int64").to_list() == [expected]
+
+
+@seeds(1, 10)
+def test_a_cast_of_an_interval_counts_its_unit(connection, seed):
+    random = Random(seed)
+    gaps = sorted(timedelta(microseconds=random.randrange(10**size)) for size in range(1, 15))
+    rows = ibis.memtable({"ts": [STAMPS[0] + gap for gap in gaps]})
+    units = {"D": "days", "h": "hours", "s": "seconds", "ms": "milliseconds", "us": "microseconds"}
+    for unit, name in units.items():
+        gap = ELAPSED.as_unit(unit)
+        counts = rows.order_by("ts").select(a=gap.cast("int64"), b=gap.try_cast("int64"))
+        expected = [gap // timedelta(**{name: 1}) for gap in gaps]
+        assert connection.to_pyarrow(counts).to_pydict() == {"a": expected, "b": expected}
+    exact = connection.to_pyarrow(rows.select(x=ELAPSED.as_unit("us")).x)
+    assert sorted(exact.to_pylist()) == gaps
+    with pytest.raises(QueryError, match="fraction of a second"):
+        connection.to_pyarrow(rows.select(x=ELAPSED))
+
+
+@pytest.mark.parametrize("kind", ["parquet", "delta", "csv"])
+@pytest.mark.parametrize("start", ["file://", "file:", "file://localhost"])
+def test_a_file_uri_names_a_local_path(t, connection, tmp_path, kind, start):
+    uri = (tmp_path / "a b").as_uri().replace("file://", start)
+    getattr(t.select("n"), f"to_{kind}")(uri)
+    assert [path.name for path in tmp_path.iterdir()] == ["a b"]
+    assert sorted(getattr(connection, f"read_{kind}")(uri).n.to_list()) == ROWS["n"]
 
 
 def test_months_are_added_to_a_timestamp_and_not_to_a_duration(t):

@@ -4,7 +4,7 @@ A difference of dates is an interval in Ibis, but an integer in SQL. Such a *day
 integer, which Parquet can store, until it meets a timestamp or a real interval.
 
 A difference of timestamps has the unit of seconds in Ibis, but that of the timestamps in SQL. A
-cast to a number counts the latter, so it gives the same number after the difference is stored.
+cast to a number counts the unit of Ibis's type, as it does for every interval.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ NANOSECONDS = {
     "microsecond": 10**3,
     "nanosecond": 1,
 }
-_DIFFERENCES = {ops.DateDiff, ops.TimestampDiff}
 _COMPARISONS = (ops.Comparison, ops.Between, ops.InValues)
 _CHOICES = (ops.Coalesce, ops.NullIf, ops.Greatest, ops.Least, ops.IfElse, ops.SearchedCase)
 
@@ -203,15 +202,23 @@ class Intervals(Operations):
         return sge.cast(text, "interval")
 
     def visit_Cast(self, op: Any, *, arg: Any, to: Any) -> Any:
-        """A cast to a number fails for an interval that is not a difference."""
+        """A cast to a number fails, or counts another unit."""
         source = op.arg.dtype
         if source.is_integer() and to.is_interval():
             return self.visit_IntervalFromInteger(op, arg=arg, unit=to.unit)
         if source.is_interval() and to.is_interval():
             return arg
-        if source.is_interval() and to.is_numeric() and not _origins(op.arg) & _DIFFERENCES:
+        if source.is_interval() and to.is_numeric() and ops.DateDiff not in _origins(op.arg):
             arg = self._length(arg, source.unit.singular)
         return super().visit_Cast(op, arg=arg, to=to)
+
+    def visit_TryCast(self, op: Any, *, arg: Any, to: Any) -> Any:
+        """An interval is converted as in a plain cast."""
+        if op.arg.dtype.is_interval() and to.is_numeric():
+            arg = self.visit_Cast(op, arg=arg, to=dt.int64 if to.is_integer() else dt.float64)
+        elif op.arg.dtype.is_numeric() and to.is_interval():
+            return self.visit_Cast(op, arg=arg, to=to)
+        return super().visit_TryCast(op, arg=arg, to=to)
 
     def _length(self, interval: Any, unit: str) -> Any:
         if unit in MONTHS:
