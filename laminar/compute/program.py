@@ -90,9 +90,6 @@ class FunctionProgram:
         computation = _Computation(self, job, pool, spec, plan, finished)
         computation.show_totals(*_shuffled_totals(plan))
         job.phase = "running" if plan.slices else "shuffling"
-        if plan.query is not None:
-            for warning in plan.query.warnings:
-                job.warn(warning)
         async with finished.saving(plan, cautious=cautious):
             results = dict(finished.resumed)
             due = [number for number in range(plan.partitions) if number not in results]

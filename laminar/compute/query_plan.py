@@ -1,12 +1,13 @@
-"""Planning of the query of ``laminar map``: its columns, result types, time zone and warnings."""
+"""Planning of the query of ``laminar map``: its columns, result types, time zone and checks."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 import duckdb
 import pyarrow as pa
@@ -26,11 +27,15 @@ from laminar.errors import ConfigError, JobError
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import map_fields, with_tag
 from laminar.io.read.plan import TextFacts
-from laminar.io.read.where.row_filter import time_zone
-from laminar.io.read.where.sql import SqlError, identifier
-from laminar.io.read.where.text_checks import check_texts
+from laminar.io.read.where.row_filter import TIME_WITH_OFFSET, time_zone
+from laminar.io.read.where.sql import Node, SqlError, identifier
+from laminar.io.read.where.text_checks import check_texts, plan_nodes
 from laminar.io.schema import pack_schema, selected
 from laminar.partition.gather import no_rows
+
+_ZONE_FREE: Final = re.compile(
+    r"timezone|epoch\w*|least|greatest|(list|struct)_\w+|array_extract|row"
+)
 
 
 def needed_columns(
@@ -77,7 +82,7 @@ def check_text_uses(
 
 def plan_query(query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema]) -> QueryPlan:
     """Raises a :class:`~laminar.errors.JobError` if the query or its result is invalid."""
-    plan, limit = _with_time_zone(schemas), spec.memory_limit_bytes
+    plan, limit = _with_time_zone(query, schemas), spec.memory_limit_bytes
     with Database(plan) as database:
         with user_code("the query is invalid", query):
             plain = database.schema(query.sql, schemas, limit)
@@ -116,15 +121,37 @@ def _inspect(
     return inspection.findings, inspection.result.columns
 
 
-def _with_time_zone(schemas: Mapping[str, pa.Schema]) -> QueryPlan:
-    """Use the zone of the columns, as ``--where`` does."""
+def _with_time_zone(query: Query, schemas: Mapping[str, pa.Schema]) -> QueryPlan:
+    """Use the zone of the columns, as ``--where`` does. Without one, no zone may matter."""
     try:
         plan = QueryPlan(time_zone(pa.schema(chain.from_iterable(schemas.values()))))
         with Database(plan):
             return plan
     except (SqlError, duckdb.Error) as error:
         why = str(error).partition("\n")[0]
-        return QueryPlan(warnings=(f"the query runs in the time zone UTC: {why}",))
+    tables = {name: readable(schema, set()) for name, schema in schemas.items()}
+    with Database(QueryPlan()) as database, user_code("the query is invalid", query):
+        plan = [node for node, _ in plan_nodes(database.connect, query.sql, tables)]
+    if any(map(_needs_time_zone, plan)):
+        raise ConfigError(
+            f"the query needs a time zone, but {why}: name it, as in t AT TIME ZONE "
+            "'Europe/Paris', and give each time an offset, as in '2026-01-01 00:00:00+01:00'"
+        )
+    return QueryPlan()
+
+
+def _needs_time_zone(node: Node) -> bool:
+    """Whether a node of a plan converts between an instant and the local time."""
+    if node.get("expression_class") != "BOUND_FUNCTION" or node["type"].startswith("COMPARE"):
+        return False
+    operands = node["children"]
+    kinds = [part.get("return_type", {}).get("id", "") for part in (node, *operands)]
+    zoned = [kind.startswith("TIMESTAMP") and ("ZONE" in kind or "TZ" in kind) for kind in kinds]
+    if node["type"] == "OPERATOR_CAST":
+        value = operands[0].get("value", {})
+        is_instant = value.get("is_null") or TIME_WITH_OFFSET.fullmatch(str(value.get("value")))
+        return zoned[0] != zoned[1] and not is_instant
+    return any(zoned) and not _ZONE_FREE.fullmatch(node["qname"]["path"][-1])
 
 
 def _with_types(

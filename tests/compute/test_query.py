@@ -176,15 +176,25 @@ async def test_an_output_with_duckdbs_types_can_be_appended_to(compute, tmp_path
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("zones", "day", "warns"),
-    [(["UTC"], 31, False), (["Europe/Paris"], 1, False), (["Europe/Paris", "+01:00"], 31, True)],
-)
-async def test_a_query_runs_in_the_zone_of_its_columns(compute, tmp_path, zones, day, warns):
+@pytest.mark.parametrize(("zones", "day"), [(["UTC"], 31), (["Europe/Paris"], 1)])
+async def test_a_query_runs_in_the_zone_of_its_columns(compute, tmp_path, zones, day):
     times = {f"t{i}": pa.array([EVENING], pa.timestamp("us", it)) for i, it in enumerate(zones)}
-    results = await compute(Query("select day(t0) d, * from rows"), write(tmp_path, k=[1], **times))
+    await compute(Query("select day(t0) d, * from rows"), write(tmp_path, k=[1], **times))
     assert found(tmp_path / "out")["d"].to_pylist() == [day]
-    assert bool(results.warnings) == warns
+
+
+@pytest.mark.slow
+async def test_a_query_on_columns_of_several_zones_names_its_zone(compute, tmp_path):
+    zones = {"a": "Europe/Paris", "b": "+05:30"}
+    times = {name: pa.array([EVENING], pa.timestamp("us", zone)) for name, zone in zones.items()}
+    inputs = write(tmp_path, k=[1], **times)
+    for value in ("day(a)", "a::date", "a > '2026-01-01'", "a + interval 1 day", "a::varchar"):
+        with pytest.raises(ConfigError, match="AT TIME ZONE"):
+            await compute(Query(f"select {value} as d, * from rows"), inputs)
+    sql = """select day(greatest(a, b) at time zone 'Europe/Paris') as d, nullif(a, b) as c, *
+        from rows where a = b and a > '2001-01-01 00:00:00Z'"""
+    await compute(Query(sql), inputs)
+    assert found(tmp_path / "out")["d"].to_pylist() == [1]
 
 
 @pytest.mark.slow

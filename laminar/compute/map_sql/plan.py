@@ -14,4 +14,3 @@ class QueryPlan:
     """The packed schema of the result; empty if it is known only once the query has run."""
     origins: tuple[tuple[str, int] | None, ...] = ()
     """For each result column that keeps its type: its input, and its position there."""
-    warnings: tuple[str, ...] = ()

@@ -43,7 +43,7 @@ _TEXT_BESIDE_FRACTION: Final = re.compile(
     r"Cannot (compare|mix) values(?=.*VARCHAR)(?=.*(DECIMAL|DOUBLE|FLOAT))"
 )
 _OTHER_TESTS: Final = ("COMPARE_BETWEEN", "COMPARE_IN", "OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL")
-_TIME_WITH_OFFSET: Final = re.compile(r"[\d-]+[ T][\d:.]+(Z|[-+]\d\d(:?\d\d)?)")
+TIME_WITH_OFFSET: Final = re.compile(r"[\d-]+[ T][\d:.]+(Z|[-+]\d\d(:?\d\d)?)")
 _CLOCK: Final = re.compile(
     r"current_(date|time|timestamp|local\w+)|localtime(stamp)?", re.IGNORECASE
 )
@@ -254,7 +254,7 @@ def _compares_only_instants(tree: Node, schema: pa.Schema) -> bool:
     def is_instant(node: Node) -> bool:
         if (name := column_name(node)) in zoned:
             return _has_zone(schema.field(name).type)
-        return bool(_TIME_WITH_OFFSET.fullmatch(node.get("literal", {}).get("text", "")))
+        return bool(TIME_WITH_OFFSET.fullmatch(node.get("literal", {}).get("text", "")))
 
     compared = 0
     for node in descendants(tree):
