@@ -231,6 +231,8 @@ def wrong_values(parameter):
     values = [object()]
     if kinds <= {"bool", "None"}:
         values.append("false")
+    if kinds <= {"int", "float", "None"}:
+        values.append(True)
     is_size = kinds >= {"int", "str"} and re.search("_bytes|memory", parameter.name)
     if is_size or kinds <= {"int", "float", "Duration", "None"} or kinds & CHOICES:
         values.append("several")
@@ -344,6 +346,25 @@ def test_a_common_mistake_is_explained(name, changes, message, started):
     with pytest.raises(laminar.LaminarError, match=message):
         call(name, **changes)
     assert not started
+
+
+def test_one_text_where_a_list_is_expected_is_one_item():
+    assert laminar.NodeConfig("a", seeds="h:1").seeds == ("h:1",)
+    assert laminar.EtcdConfig(endpoints="http://one:2379").endpoints == ("http://one:2379",)
+    assert laminar.CsvOptions(nulls="NA", names="id") == laminar.CsvOptions(
+        nulls=("NA",), names=("id",)
+    )
+    assert flow.files("in", columns="id") == flow.files("in", columns=["id"])
+
+
+def test_text_is_no_flag_in_ibis():
+    connection = pytest.importorskip("laminar.ibis.backend").Backend()
+    for method in (connection.create_table, connection.create_view, connection.insert):
+        with pytest.raises(laminar.ArgumentError, match="overwrite must be True or False"):
+            method("t", overwrite="false")
+    for method in (connection.drop_table, connection.drop_view, connection.drop_database):
+        with pytest.raises(laminar.ArgumentError, match="force must be True or False"):
+            method("t", force="false")
 
 
 def test_flags_in_the_text_of_the_user_stay():

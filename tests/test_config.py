@@ -169,7 +169,6 @@ def test_limits_of_datagrams_are_checked(settings, message):
     ("settings", "message"),
     [
         ({"endpoints": ()}, "at least one URL"),
-        ({"endpoints": "http://one:2379"}, "put even a single value in a list"),
         ({"endpoints": ("one:2379",)}, "must start with http"),
         ({"prefix": ""}, "prefix must have 1 to 128"),
         ({"prefix": "/laminar/"}, "must not end with '/'"),

@@ -53,12 +53,9 @@ def test_the_blocking_call_has_the_options_of_the_async_one(name):
     assert options["memory_limit"] == "1GiB"
 
 
-async def test_text_is_not_taken_for_a_list_of_its_letters(tmp_path):
-    async with Node(NodeConfig("a")) as node:
-        with pytest.raises(ArgumentError, match=r"nodes must be a list.*single value in a list"):
-            Job(node, "job", "ab", store=tmp_path)
-        with pytest.raises(ArgumentError, match="inputs must be a list"):
-            node.exchange("rows", HashPartitioner(["k"], ["a"]), inputs="ab")
+def test_text_is_not_taken_for_a_list_of_its_letters():
+    partitioner = HashPartitioner("key", "ab")
+    assert (list(partitioner.columns), list(partitioner.nodes)) == (["key"], ["ab"])
 
 
 @pytest.mark.parametrize("columns", [["k"], "k", HashPartitioner])

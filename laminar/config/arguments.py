@@ -4,6 +4,7 @@ The check concerns only the kind of a value: text, a number, a function, a colle
 instance. Ranges and choices are checked where the value is used. A few values are converted:
 
 - A size may be text such as ``"2GiB"``.
+- One text, where a list is expected, is its only item.
 - None stands for a default that is false or empty.
 - A NumPy scalar becomes Python's own, and as needed 1 becomes True, ``1e5`` a whole number, and
   a path text.
@@ -112,8 +113,8 @@ def _checked_call(
             return value
         if _fits(converted := _converted(value), hint):
             return converted
-        if not remedy and isinstance(value, str | bytes) and _fits([value], hint):
-            remedy = ": put even a single value in a list or a tuple"
+        if isinstance(converted, str) and _fits((converted,), hint):
+            return (converted,)
         raise ArgumentError(f"{name} must be {_describe(hint)}, got {_kind_of(value)}{remedy}")
 
     positional = list(args)  # Python itself refuses surplus ones
@@ -186,6 +187,8 @@ def _fits(value: Any, hint: Any) -> bool:
 def _is_of_kind(value: object, kind: Any) -> bool:
     if kind is bool:  # not text, because "false" is true
         return isinstance(python_value(value), bool)
+    if kind in (int, float) and isinstance(value, bool):
+        return False
     if kind is int:
         return hasattr(value, "__index__")
     if kind is float:

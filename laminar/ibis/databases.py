@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 
 from ibis.backends import CanCreateDatabase, CanListCatalog
 
+from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 
 CATALOG: Final = "datafusion"
@@ -34,6 +35,7 @@ class Databases(CanCreateDatabase, CanListCatalog):  # type: ignore[misc]
             raise ConfigError(f"a context has no catalog {catalog!r}: omit it")
         return list(self._filter_with_like([DEFAULT_DATABASE, *self._created_databases], like))
 
+    @checks_arguments()
     def create_database(
         self, name: str, /, *, catalog: str | None = None, force: bool = False
     ) -> None:
@@ -45,6 +47,7 @@ class Databases(CanCreateDatabase, CanListCatalog):  # type: ignore[misc]
         elif not force:
             raise ConfigError(f"the database {name!r} exists: use another name, or force=True")
 
+    @checks_arguments()
     def drop_database(
         self, name: str, /, *, catalog: str | None = None, force: bool = False
     ) -> None:

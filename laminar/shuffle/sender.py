@@ -262,6 +262,7 @@ class ShuffleSender(AsyncOnly):
         if (link := self._links.get(peer)) is not None:
             await link.wait_consumed(channel)
 
+    @checks_arguments()
     def close_channel(
         self, peer: str, channel: str, *, drop: bool = False, failure: str = ""
     ) -> None:

@@ -69,7 +69,6 @@ def test_a_stream_can_be_used_again():
         (lambda: flow.combine(SOURCE), "end each stream with .write"),
         (lambda: flow.combine(SOURCE.write(SINK), TIMED.write(SINK)), "the same sink"),
         (flow.files, "pass at least one input"),
-        (lambda: flow.files("in", columns="a"), "a single value in a list"),
         (lambda: flow.parquet("out", file_age_s=-1), "file_age_s must be a number of seconds"),
     ],
 )

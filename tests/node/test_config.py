@@ -15,7 +15,6 @@ from laminar.node.config import NodeConfig
         ({"listen": "0.0.0.0:7946"}, "advertise"),
         ({"advertise": "nowhere"}, "address"),
         ({"seeds": ("b",)}, "address"),
-        ({"seeds": "h:1"}, "seeds must be a list.*single value in a list"),
         ({"peers": {"b": "c"}}, "address"),
         ({"peers": {"b c": "h:1"}}, "printable"),
         ({"seeds": ("h:1",), "etcd": EtcdConfig()}, "seeds and etcd"),

@@ -209,7 +209,6 @@ def test_invalid_key_columns_are_named_in_the_error(columns, message, rows):
 @pytest.mark.parametrize(
     ("arguments", "more", "message"),
     [
-        (("key", ["a"]), {}, "columns must be a list"),
         (([], ["a"]), {}, "at least one key column"),
         ((["k", "k"], ["a"]), {}, "columns must be distinct"),
         ((["k"], []), {}, "number of nodes"),

@@ -135,7 +135,6 @@ def test_custom_function_result_is_validated(indices, message):
     [
         (lambda: RoundRobinPartitioner([]), "number of nodes"),
         (lambda: BroadcastPartitioner(["a", "a"]), "duplicate nodes"),
-        (lambda: BroadcastPartitioner("abc"), "nodes must be a list"),
         (lambda: CustomPartitioner(len, ["a b"]), "printable"),
         (lambda: SinglePartitioner(""), "1 to"),
         (lambda: RoundRobinPartitioner(NODES, start=3), "start must be 0 to 2"),

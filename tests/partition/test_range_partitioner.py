@@ -175,7 +175,6 @@ def test_no_rows_give_no_parts():
 @pytest.mark.parametrize(
     ("by", "nodes", "bounds", "more", "message"),
     [
-        ("x", "ab", {"x": [1]}, {}, "by must be a list"),
         ([], "ab", {"x": [1]}, {}, "at least one key column"),
         (["x", "x"], "ab", {"x": [1]}, {}, "columns must be distinct"),
         ({"x": "up"}, "ab", {"x": [1]}, {}, "'ascending' or 'descending'"),

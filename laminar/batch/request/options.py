@@ -122,9 +122,9 @@ class CallOptions:
 
     def __post_init__(self) -> None:
         retries, timeout_s = self.retries, self.task_timeout_s
-        if retries is not None and (isinstance(retries, bool) or retries < 0):
+        if retries is not None and retries < 0:
             raise ConfigError(f"retries must be a whole number from 0, got {retries!r}")
-        if timeout_s is not None and (isinstance(timeout_s, bool) or not timeout_s > 0):
+        if timeout_s is not None and not timeout_s > 0:
             raise ConfigError(f"task_timeout_s must be more than 0 seconds, got {timeout_s!r}")
 
     @property
