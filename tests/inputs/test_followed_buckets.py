@@ -97,7 +97,7 @@ def test_only_new_content_under_a_known_name_is_read_again(bucket, tmp_path):
 
 def test_objects_are_found_as_by_a_shuffle(bucket, tmp_path, caplog):
     names = ["day=1/a b.csv", "day=1/100%.csv", "day=2/ü+#?.csv", "day=2/x/y.csv"]
-    others = ["_temporary/a.csv", "day=1/.a.csv", "day=1/notes.txt", "day=1/_SUCCESS"]
+    others = ["_temporary/a.csv", "day=1/.a.csv", "day=1/README.txt", "day=1/_SUCCESS"]
     for number, name in enumerate(names + others):
         bucket.put(f"in/{name}", f"id\n{number}\n")
     for key in ("in/day=3/", "in/day=2/empty.csv"):
@@ -106,7 +106,6 @@ def test_objects_are_found_as_by_a_shuffle(bucket, tmp_path, caplog):
     uri = f"s3://{USER}:{PASSWORD}@{bucket.name}/in/"
     stream = Stream(flow.folder(uri), tmp_path / "state")
     assert stream.poll().sort_by("id").to_pydict() == {"id": [0, 1, 2, 3], "day": [1, 1, 2, 2]}
-    assert "skipped files of unknown format: 1 .txt" in caplog.text
     assert PASSWORD not in caplog.text + str(stream.positions)
     stream.restart(source=flow.folder(f"{bucket.uri}/in"))
     assert stream.ids() == []

@@ -224,9 +224,9 @@ def test_several_versions_of_a_table_revive_no_row(request):
     table.delete("id = 0")
     new, every = table.table.metadata_location, f"{table.table.location()}/metadata/*.metadata.json"
     for inputs in ((old, new), (new, old), (old, table.name), (every,)):
-        _, found, notes = read_as_job(*inputs)
-        assert found == rows(1)
-        assert "several versions of one table; only the newest is read" in notes[0]
+        with pytest.raises(InputError, match="two versions of the table"):
+            read_as_job(*inputs)
+    assert read_as_job(new, table.name)[1] == rows(1)
     assert read_as_job(old)[1] == rows(0, 1)
 
 

@@ -223,12 +223,10 @@ def test_a_file_that_does_not_fit_stops_a_sink_and_warns_a_function(tmp_path, ca
     to_function = Stream(flow.folder(folder), tmp_path / "b", outputs=Outputs())
     assert to_sink.ids() == to_function.ids() == [1]
     put(folder, "b.csv", "id,amount\n2,2.75\n3,4\n")
-    put(folder, "c.json", "{}")
     with pytest.raises(InputError, match=r"b\.csv: line 2: .*'amount'.*declare the column's type"):
         to_sink.poll()
     assert to_function.poll()["amount"].to_pylist() == [2.75, 4]
     assert "column 'amount' is double, but int64 in earlier files" in caplog.text
-    assert "skipped files of unknown format: 1 .json" in caplog.text
     to_sink.restart(source=flow.folder(folder, bad_rows=tmp_path / "bad"))
     assert to_sink.poll().to_pylist() == [{"id": 3, "amount": 4}]
 

@@ -823,7 +823,27 @@ def test_a_table_that_several_workers_would_read_in_any_order_is_refused():
 def test_files_beside_an_unsupported_commit_log_need_an_option(log):
     Path("in", log).mkdir()
     put("a.parquet", {"id": 1})
-    assert refused(Stream(flow.folder("in"), "state"), f"commit log {log}", "read") == [1]
+    Path("in/day=1").mkdir()
+    for path in ("in", "in/day=1"):
+        with pytest.raises(InputError, match=f'commit log {log}.*on_repeat="read"'):
+            Stream(flow.folder(path), "state")
+    assert Stream(flow.folder("in", on_repeat="read"), "state").ids() == [1]
+    Path("in", log).rename(f"in/day=1/{log}")
+    with pytest.raises(InputError, match=f"commit log {log}"):
+        Stream(flow.folder("in"), "other state").poll()
+
+
+def test_a_file_of_an_unknown_format_stops_a_stream_until_a_pattern_excludes_it():
+    put("a.parquet", {"id": 1})
+    Path("in/README.md").write_text("text")
+    stream = Stream(flow.folder("in"), "state")
+    assert stream.ids() == [1]
+    Path("in/b.json").write_text('{"id": 2}')
+    put("c.parquet", {"id": 3})
+    with pytest.raises(InputError, match=r"b.json: unknown file format.*`pattern`"):
+        stream.poll()
+    stream.restart(source=flow.folder("in", pattern="*.parquet"))
+    assert stream.ids() == [3]
 
 
 def test_a_job_that_may_read_its_own_rows_needs_an_option():

@@ -58,9 +58,9 @@ def test_files_are_shuffled_with_select_and_where(orders, write, multiset, tmp_p
 def test_every_note_is_logged(run, orders, write, tmp_path, caplog):
     """A script that ignores the summary must still learn that a file was skipped."""
     write(orders, tmp_path / "in" / "0.parquet")
-    pq.write_table(orders, tmp_path / "in" / "1.parquet.gzip", compression="gzip")
+    (tmp_path / "in" / "1.csv").touch()
     summary = run(tmp_path / "in", tmp_path / "out")
-    assert any("skipped files of unknown format" in note for note in summary.notes)
+    assert any("empty files skipped" in note for note in summary.notes)
     assert caplog.messages == list(summary.notes)
 
 

@@ -142,7 +142,7 @@ def find_files(request: PlanRequest, *, grouped: bool = False) -> FileListing:
     files = find_sources(
         spec.inputs, kinds, rules=request.rules, earlier=resumed_files, grouped=grouped
     )
-    return FileListing(files, kinds.notes)
+    return FileListing(files, tuple(sorted(kinds.notes)))
 
 
 def may_group(spec: JobSpec) -> bool:

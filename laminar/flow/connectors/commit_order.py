@@ -8,8 +8,8 @@ from functools import cache, partial
 from itertools import chain, groupby
 
 from laminar.errors import InputError
-from laminar.io.read.discovery import table_at
-from laminar.io.read.sources import Kinds, SourceFile
+from laminar.io.read.discovery import ICEBERG_METADATA, table_at
+from laminar.io.read.sources import SourceFile
 from laminar.io.read.tables.opening import guarded, open_log
 from laminar.io.read.tables.versions import TableKind
 from laminar.support.redaction import without_secrets
@@ -24,9 +24,11 @@ def unordered(table: str, why: str) -> InputError:
     )
 
 
-def table_of(location: str, kinds: Kinds) -> tuple[TableKind, str] | None:
+def table_of(location: str) -> tuple[TableKind, str] | None:
     """The table at or above a path or a URI, or that of a catalog's name."""
-    return ("Iceberg", location) if location.startswith("iceberg:") else table_at(location, kinds)
+    is_version = location.partition("?")[0].endswith(ICEBERG_METADATA) and "*" not in location
+    is_named = is_version or location.startswith("iceberg:")
+    return ("Iceberg", location) if is_named else table_at(location)
 
 
 def in_commit_order(
@@ -40,7 +42,7 @@ def in_commit_order(
     # A table may also be below an input. The generator skips the files of tables found so far.
     others = (file for file in files if file.schema is not None and file.name not in owners)
     places, opened = chain(inputs, (os.path.dirname(file.name) for file in others)), set()
-    for kind, table in filter(None, map(cache(partial(table_of, kinds=Kinds())), places)):
+    for kind, table in filter(None, map(cache(table_of), places)):
         if table in opened:
             continue
         opened.add(table)

@@ -24,8 +24,9 @@ from laminar.flow.connectors.time_index import HELD_BYTES_MAX, earliest_of_piece
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import STREAM_LIMIT_BYTES
 from laminar.io.read.dataset import split_of, unify
-from laminar.io.read.discovery import WILDCARD, find_sources
+from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.globs import WILDCARD
 from laminar.io.read.inspection import check_report_path, inspect_all
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import runs_of

@@ -1,35 +1,36 @@
 """File discovery: one traversal for folders, globs and URIs.
 
-Invariant: at or below the root of a Delta or Iceberg table, only the files of its current version
-exist, however the traversal got there. If the inputs name several versions, it is the newest.
+Invariant: at or below a folder with a commit log, only the files of its current version exist,
+however the traversal got there. Any other file that may have rows is read once, or refused.
 """
 
 from __future__ import annotations
 
-import fnmatch
 import os
-import re
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import PurePosixPath
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import unquote
 
 from laminar.errors import InputError
-from laminar.io.hive import keys_of, outer_keys
+from laminar.io.hive import outer_keys
 from laminar.io.location import below, shown_name
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.access.input_file import InputFile
+from laminar.io.read.globs import WILDCARD, is_hidden, leads_back, matches_of
 from laminar.io.read.listing import (
     Entry,
     FixedListing,
+    Listing,
     LocalListing,
     list_with_parents,
     remote_names,
 )
 from laminar.io.read.plan import Rules
+from laminar.io.read.repeated_files import each_once
 from laminar.io.read.sources import (
     EXTENSIONS,
     Kinds,
@@ -38,23 +39,19 @@ from laminar.io.read.sources import (
     local_path,
     locate,
     reason,
+    unknown_format,
 )
-from laminar.io.read.tables import iceberg_versions
+from laminar.io.read.tables import iceberg_versions, spark_sink
 from laminar.io.read.tables.opening import guarded, open_version
 from laminar.io.read.tables.versions import TableKind, TableVersion
-from laminar.support.option_names import spell
-from laminar.support.paths import absolute_path, is_uri
+from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 
-WILDCARD: Final = re.compile(r"[*?\[]")
-ANY_DEPTH: Final = "**"
 ICEBERG_METADATA: Final = ".metadata.json"
-UNREAD_LOGS: Final = frozenset({"_spark_metadata", ".hoodie"})
-"""The commit logs of Spark Structured Streaming and Hudi."""
+FILE_LOGS: Final = (spark_sink.LOG, ".hoodie", ".hoodie_partition_metadata")
+"""What shows that Spark Structured Streaming or Hudi decides which files below a folder count."""
 
 _KNOWN: Final = " ".join(EXTENSIONS)
-
-Listing: TypeAlias = LocalListing | FixedListing
 
 
 def find_sources(
@@ -78,21 +75,7 @@ def find_sources(
     inputs = list(inputs)
     if grouped and len(inputs) == 1 and not WILDCARD.search(inputs[0].partition("?")[0]):
         search.groups_root = rules.since_0_4
-    found: dict[object, SourceFile] = {}
-    repeated = []
-    real = cache(os.path.realpath)
-    for file in search.expand_all(inputs):
-        first = found.setdefault(_identity(file, real), file)
-        if first is not file and not (file.schema and search.has_several_versions):
-            repeated.append((file.name, first.name))
-    if repeated:
-        again, first_name = map(shown_name, repeated[0])
-        kinds.other_notes.add(
-            f"files that are named twice, or are in a folder and in a link to it, are read once; "
-            f"Spark reads them twice: {len(repeated):,}, such as {again}"
-            + ("" if again == first_name else f", which is {first_name}")
-        )
-    return list(found.values())
+    return each_once(search.expand_all(inputs), kinds.notes)
 
 
 def ungrouped(groups: Sequence[SourceFile]) -> list[SourceFile]:
@@ -108,20 +91,6 @@ def in_order(files: Iterable[SourceFile]) -> list[SourceFile]:
     return sorted(files, key=lambda file: _file_order(file.name))
 
 
-def _identity(file: SourceFile, realpath: Callable[[str], str]) -> object:
-    """A directory entry and its partition values. Links to one file are different entries."""
-    local = local_path(file.name)
-    if local is None:
-        return file.name
-    if not file.rules.since_0_3:
-        return os.path.realpath(local)
-    folder, name = os.path.split(local)
-    # A relative path does not show the keys above it, so only those that links change count.
-    real = os.path.join(realpath(folder), name)
-    keys = keys_of(local) if file.keys is None and "=" in local else ()
-    return real, frozenset(keys).difference(keys_of(real) if keys else ())
-
-
 def plain_file(path: str, kinds: Kinds) -> SourceFile:
     """A local file outside any table. Raises :class:`~laminar.errors.InputError`."""
     try:
@@ -130,29 +99,37 @@ def plain_file(path: str, kinds: Kinds) -> SourceFile:
         raise InputError(f"{path}: {reason(error)}") from error
 
 
-def table_at(folder: str, kinds: Kinds) -> tuple[TableKind, str] | None:
+def table_at(folder: str) -> tuple[TableKind, str] | None:
     """The kind and name of the table whose root is a folder or a URI, or is above it."""
-    search = _Search(kinds)
+    search = _Search(Kinds())
     if not is_uri(folder):
         return search.table_above(_LOCAL, folder) or search.table_in(_LOCAL, folder)
     try:
-        path = locate(folder)[1].rstrip("/")
-        # Only the folders of a table's log are listed, which happens above the root of a place.
-        place = _Place(FixedListing(()), partial(_uri_of, folder, path), f"{path}/_")
+        place, path = _unlisted(folder)
         return search.table_in(place, path) or search.table_above(place, path)
     except OSError as error:
         raise InputError(f"{folder}: {reason(error)}") from error
 
 
+def file_log_at(folder: str) -> str | None:
+    """Which of the ``FILE_LOGS`` is in or above a folder or a URI."""
+    try:
+        place, path = _unlisted(folder) if is_uri(folder) else (_LOCAL, os.path.realpath(folder))
+        found = _Search(Kinds()).file_log(place, path)
+    except OSError as error:
+        raise InputError(f"{folder}: {reason(error)}") from error
+    return found and found[1]
+
+
+def _unlisted(uri: str) -> tuple[_Place, str]:
+    """Only the folders of a log are listed, which happens above the root of a place."""
+    path = locate(uri)[1].rstrip("/")
+    return _Place(FixedListing(()), partial(_uri_of, uri, path), f"{path}/_"), path
+
+
 def is_in_table(folder: str) -> bool:
     """Whether a local folder is the root of a table, or inside one."""
     return _Search(Kinds()).table_above(_LOCAL, os.path.join(folder, "_")) is not None
-
-
-def is_hidden(name: str) -> bool:
-    """Spark's rule. ``_day=1`` is a partition folder, and Hadoop uploads to ``._COPYING_``."""
-    underscored = name.startswith("_") and "=" not in name
-    return underscored or name.startswith(".") or name.endswith("._COPYING_")
 
 
 def _file_order(name: str) -> tuple[object, ...]:
@@ -191,42 +168,37 @@ class _Search:
         self._versions: dict[str, str] = {}
         """The metadata file that stands for each Iceberg table, unless its hint does."""
         self._opened = cache(open_version)
-        self._newest: dict[Hashable, TableVersion] = {}
-        """By table. Files of an earlier version may hold rows that were deleted since."""
+        self._by_table: dict[Hashable, TableVersion] = {}
+        self._file_logs: dict[str, tuple[str, str] | None] = {}
+        self._committed: dict[str, spark_sink.CommittedFiles] = {}
+        self._real = cache(os.path.realpath)
         self._files: dict[TableVersion, list[SourceFile]] = {}
         self._table_index = cache(self._index)
-        self.has_several_versions = self.groups_root = False
+        self.groups_root = False
 
     def expand_all(self, inputs: Sequence[str]) -> list[SourceFile]:
-        for given in filter(_names_iceberg, inputs):
-            for table in self._iceberg_tables(given):
-                self._version("Iceberg", table)
         files = []
         for given in inputs:
             if not (found := self._expand(given)):
-                left = "".join(f"; {note}" for note in (*self._kinds.notes, *self.notes))
+                left = "".join(f"; {note}" for note in (*sorted(self._kinds.notes), *self.notes))
                 raise InputError(f"{given}: no input files found (looked for {_KNOWN}){left}")
             files += found
-        if outdated := self._files.keys() - set(self._newest.values()):
-            self._files = {key: self._files[key] for key in self._files.keys() - outdated}
-            self._table_index.cache_clear()
-            return self.expand_all(inputs)
         return files
 
     def _iceberg_tables(self, given: str) -> list[str]:
         if given.startswith("iceberg:") or not WILDCARD.search(given.partition("?")[0]):
             return [given]
         place, path, pattern = _start_of(given)
-        return sorted(map(place.name_of, _matches(place.listing, lambda _: False, path, pattern)))
+        return sorted(map(place.name_of, matches_of(place.listing, lambda _: False, path, pattern)))
 
     def _version(self, kind: TableKind, table: str) -> TableVersion:
         opened = self._opened(kind, table)
-        known = self._newest.setdefault(opened.identity, opened)
-        if known.order != opened.order:
-            self.has_several_versions = True
-            if opened.order > known.order:
-                known = self._newest[opened.identity] = opened
-            self._kinds.versions[opened.identity] = known.label
+        known = self._by_table.setdefault(opened.identity, opened)
+        if known.label != opened.label:  # an earlier one may have rows that were deleted since
+            raise InputError(
+                f"the inputs have two versions of the table {shown_name(table)}, {known.label} and "
+                f"{opened.label}: name only one"
+            )
         return known
 
     def _table_files(
@@ -242,10 +214,8 @@ class _Search:
         base = given
         try:
             if _names_iceberg(given):
-                names = self._iceberg_tables(given)
-                by_version = {self._version("Iceberg", name): name for name in names}
                 files = []
-                for table in by_version.values():
+                for table in self._iceberg_tables(given):
                     files += self._table_files("Iceberg", table, is_root=True)
             else:
                 place, path, pattern = _start_of(given)
@@ -272,7 +242,7 @@ class _Search:
         elif entry is None:
             return
         was_read = partial(self._was_read, place)
-        matches = _matches(place.listing, was_read, path, pattern) if pattern else [path]
+        matches = matches_of(place.listing, was_read, path, pattern) if pattern else [path]
         for match in sorted(set(matches)):
             if found := place.listing.entry(match):
                 yield from self._visit(place, match, found, inside=True)
@@ -281,23 +251,65 @@ class _Search:
         self, place: _Place, path: str, entry: Entry, *, inside: bool = False
     ) -> Iterator[SourceFile]:
         """The files at or below a path, which may be ``inside`` a table if it was not walked to."""
-        could_be_data = entry.is_folder or self._kinds.of(path) == "parquet"
+        could_be_data = entry.is_folder or self._kinds.of(path) in ("parquet", None)
         if could_be_data and (inside or entry.is_link) and (table := self.table_above(place, path)):
             yield from self._live_files(place, path, *table)
             return
         if not entry.is_folder:
-            if self._kinds.accepts(path):
+            if self._is_input(place, path):
                 yield self.file(place, path)
             return
         entries = place.listing.entries(path)
         if table := self.table_in(place, path, entries):
             yield from self._table_files(*table, is_root=inside)
             return
-        self._kinds.commit_logs.update(UNREAD_LOGS.intersection(entries))
         for name in sorted(entries, key=lambda name: (entries[name].is_folder, name)):
             child = os.path.join(path, name)
-            if not self._skips(place, child, name) and not _leads_back(child, entries[name]):
+            if not self._skips(place, child, name) and not leads_back(child, entries[name]):
                 yield from self._visit(place, child, entries[name])
+
+    def _is_input(self, place: _Place, path: str) -> bool:
+        """Whether a file outside any Delta or Iceberg table must be read, or else refused."""
+        kind = self._kinds.of(path)
+        if not self._rules.since_0_8:
+            return kind is not None
+        if not (self._kinds.may_have_rows(path) and (kind or place.listing.size(path))):
+            return False
+        folder, name = os.path.split(path)
+        folder = self._real(folder) if place.root is None else folder
+        if (found := self.file_log(place, folder)) is None:
+            return True
+        root, log = found
+        named = _LOCAL if place.root is None else place
+        where = below(named.name_of(root), log)
+        if log != spark_sink.LOG:
+            raise InputError(
+                f"{where} belongs to a Hudi table, and only Hudi knows which files are current: "
+                "export the rows with Hudi, for example to Parquet"
+            )
+        if where not in self._committed:
+            self._committed[where] = spark_sink.CommittedFiles(where, _names_in(named, root, log))
+        return os.path.join(folder, name)[len(root) :].lstrip("/") in self._committed[where]
+
+    def file_log(self, place: _Place, folder: str) -> tuple[str, str] | None:
+        """The nearest folder at or above ``folder`` that has one of the ``FILE_LOGS``, and which.
+
+        Above a remote listing, each folder takes requests, so only ``key=value`` folders lead on.
+        """
+        name = folder if place.root is None else place.name_of(folder)
+        if name not in self._file_logs:
+            parent, own = os.path.split(folder)
+            is_listed = place.root is None or len(folder) >= len(place.root)
+            if is_listed:
+                logs = [log for log in FILE_LOGS if place.listing.entry(os.path.join(folder, log))]
+            else:
+                logs = [log for log in FILE_LOGS[:2] if _names_in(place, folder, log)]
+            found = (folder, logs[0]) if logs else None
+            leads_on = "=" in own or place.root is None or len(folder) > len(place.root)
+            if leads_on and not found and parent not in ("", folder):
+                found = self.file_log(place, parent)
+            self._file_logs[name] = found
+        return self._file_logs[name]
 
     def _was_read(self, place: _Place, path: str) -> bool:
         """Whether the resumed run of release 0.1 had a file at or below a path."""
@@ -310,17 +322,17 @@ class _Search:
         if self._was_read(place, path):
             return False
         if not is_hidden(name):
-            self._kinds.formerly_hidden.add(name)
+            self._kinds.notes.add(
+                "names like '_day=1' are skipped, as in the job's first run with Laminar 0.1: "
+                "restart the job to read them"
+            )
         return True
 
     def file(self, place: _Place, path: str) -> SourceFile:
         """Raises :class:`~laminar.errors.InputError` if it cannot be an input."""
         name, size, kind = place.name_of(path), place.listing.size(path), self._kinds.of(path)
         if kind is None:
-            raise InputError(
-                f"{name}: unknown file format (supported: {_KNOWN}): specify it with "
-                f"{spell('--input-format')}"
-            )
+            raise unknown_format(name, "a glob")
         try:
             name.encode()
         except UnicodeEncodeError as error:
@@ -349,13 +361,13 @@ class _Search:
                 listed = place.root is not None and len(folder) >= len(place.root)
                 names = place.listing.entries(folder) if listed else (DELTA_LOG, "metadata")
                 named = _LOCAL if local else place
-                self._table_kinds[name] = self._table_kind(named, folder, names, above=True)
+                self._table_kinds[name] = self._table_kind(named, folder, names)
             if kind := self._table_kinds[name]:
                 return kind, self._versions.get(name, name)
         return None
 
     def _table_kind(
-        self, place: _Place, folder: str, candidates: Iterable[str], *, above: bool = False
+        self, place: _Place, folder: str, candidates: Iterable[str]
     ) -> TableKind | None:
         """``Delta`` or ``Iceberg`` for the root of a table that has one of the ``candidates``."""
         names = partial(_names_in, place, folder)
@@ -370,10 +382,8 @@ class _Search:
                 return "Iceberg"
             file = InputFile(below(root, f"metadata/{iceberg_versions.HINT}"))
             hint = file.last(iceberg_versions.HINT_BYTES_MAX).decode(errors="replace")
-        version, note = iceberg_versions.current(shown_name(root), metadata, hint, inside=above)
+        version = iceberg_versions.current(shown_name(root), metadata, hint)
         self._versions[root] = below(root, f"metadata/{version}")
-        if note:
-            self._kinds.other_notes.add(note)
         return "Iceberg"
 
     def _live_files(
@@ -458,37 +468,3 @@ def _uri_of(uri: str, root: str, path: str) -> str:
     base, question, query = rest.partition("?") if scheme != "file" else (rest, "", "")
     parent = base.rstrip("/").rsplit("/", root.count("/") - path.count("/"))[0]
     return f"{scheme}://{parent}{question}{query}"
-
-
-def _matches(
-    listing: Listing, was_read: Callable[[str], bool], path: str, pattern: Sequence[str]
-) -> Iterator[str]:
-    """As in a shell; a wildcard matches a hidden name only after that name's ``.`` or ``_``."""
-    entry = listing.entry(path)
-    if entry and not pattern:
-        yield path
-    if not (entry and entry.is_folder and pattern):
-        return
-    head, rest = pattern[0], pattern[1:]
-    if not WILDCARD.search(head):
-        yield from _matches(listing, was_read, os.path.join(path, head), rest)
-        return
-    if head == ANY_DEPTH:
-        yield from _matches(listing, was_read, path, rest)
-    for name, child in listing.entries(path).items():
-        found = os.path.join(path, name)
-        if is_hidden(name) and not head.startswith((".", "_")) and not was_read(found):
-            continue
-        if head != ANY_DEPTH:
-            if fnmatch.fnmatchcase(name, head):
-                yield from _matches(listing, was_read, found, rest)
-        elif (rest or was_read(found)) and child.is_folder and not _leads_back(found, child):
-            yield from _matches(listing, was_read, found, pattern)
-
-
-def _leads_back(path: str, entry: Entry) -> bool:
-    """Whether a path is a link to a folder that it passes through."""
-    if not (entry.is_link and entry.is_folder):
-        return False
-    parents = PurePosixPath(absolute_path(path)).parents
-    return os.path.realpath(path) in map(os.path.realpath, parents)

@@ -13,8 +13,8 @@ from typing import Any, Final, TypeAlias
 
 from laminar.errors import ConfigError
 from laminar.io.allocators import trim_heaps
-from laminar.io.read.discovery import is_hidden
 from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.globs import is_hidden
 from laminar.io.read.sources import SourceFile, local_path
 from laminar.io.read.text.bad_rows import BadRows
 from laminar.io.read.text.json_numbers import merged

@@ -12,7 +12,7 @@ from concurrent.futures import Future, wait
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import PurePosixPath
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 import pyarrow.fs as pafs
@@ -92,6 +92,9 @@ class FixedListing:
     def size(self, path: str) -> int:
         """The size of a file."""
         return self._sizes[path]
+
+
+Listing: TypeAlias = LocalListing | FixedListing
 
 
 def list_uri(uri: str, given: str) -> tuple[str, FixedListing]:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
+import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from pathlib import PurePosixPath
 from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
@@ -15,7 +14,7 @@ import pyarrow.fs as pafs
 
 from laminar.errors import InputError
 from laminar.io.hive import Keys, keys_of
-from laminar.io.naming import BLOCK
+from laminar.io.naming import BLOCK, STAGED
 from laminar.io.read.plan import Rules, SourceFormat
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
@@ -38,10 +37,20 @@ EXTENSIONS: Final[dict[str, SourceFormat]] = {
     ".ndjson": "json",
 }
 
-KINDS_LISTED_MAX: Final = 5
-
 COMPRESSED: Final = (".gz", ".zst", ".bz2")
 """What may follow the extension of a text file."""
+
+_NO_DATA: Final = re.compile(
+    r"(readme|licen[cs]e|copying|notice|changelog|citation)([-_.].*)?"
+    r"|(success|done|ready|manifest|makefile|(check|md5|sha\d+)sums?)(\.txt)?"
+    r"|dataset_infos?\.json|thumbs\.db|desktop\.ini|~\$.*|.*_\$folder\$"
+    r"|.*\.(crc|md5|sha\d+|sig|asc|success|done|ready|ok|lock"
+    r"|md|rst|html|pdf|png|jpe?g|svg|py|ipynb|sh|sql|toml|ya?ml)",
+    re.IGNORECASE,
+)
+"""The names of documents, markers, checksums and programs. Any other file may have rows."""
+
+_UNFINISHED: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", STAGED)
 
 S3_REASONS: Final = {
     "ACCESS_DENIED": "access denied, or no credentials: set AWS_PROFILE, or AWS_ACCESS_KEY_ID and "
@@ -223,61 +232,31 @@ def canonical_name(name: str) -> str:
 
 
 class Kinds:
-    """Detects file formats by name, and counts the files of unknown format."""
+    """Detects file formats by name, and collects the notes of a listing."""
 
     def __init__(self, otherwise: SourceFormat | None = None) -> None:
         self._otherwise = otherwise
         """The fallback format for files without a known extension."""
-        self._unknown: Counter[str] = Counter()
-        self.formerly_hidden: set[str] = set()
-        """Names that are skipped only because release 0.1 started the job."""
-        self.commit_logs: set[str] = set()
-        """Names of the unsupported commit logs that were found."""
-        self.other_notes: set[str] = set()
-        """Notes on files that are named twice, and on the versions of tables."""
-        self.versions: dict[object, str] = {}
-        """The version that is read of each table of which the inputs name several."""
+        self.notes: set[str] = set()
 
     def of(self, name: str) -> SourceFormat | None:
         """The format of a file of that name, if it is known."""
         return format_of(name) or self._otherwise
 
-    def accepts(self, name: str) -> bool:
-        """Whether to read a file that was found."""
-        if self.of(name) is None:
-            self._unknown[PurePosixPath(name).suffix.lower()] += 1
-        return self.of(name) is not None
+    def may_have_rows(self, name: str) -> bool:
+        """Whether a file that was found in a folder must be read, or else refused."""
+        if format_of(name):
+            return True
+        is_unfinished = self.of(name) is None and name.lower().endswith(_UNFINISHED)
+        return not (is_unfinished or _NO_DATA.fullmatch(os.path.basename(name)))
 
-    @property
-    def notes(self) -> tuple[str, ...]:
-        """Notes for the user on skipped files, unread commit logs and table versions."""
-        notes = [
-            f"{name} is a commit log that Laminar does not read: uncommitted or replaced files "
-            "beside it are input too"
-            for name in sorted(self.commit_logs)
-        ]
-        if self.formerly_hidden:
-            notes.append(
-                f"names like {min(self.formerly_hidden)!r} are skipped, as in the job's first run "
-                "with Laminar 0.1: restart the job to read them"
-            )
-        notes += [
-            f"the inputs name several versions of one table; only the newest is read: {label}"
-            for label in self.versions.values()
-        ]
-        return (*self._unknown_notes(), *notes, *sorted(self.other_notes))
 
-    def _unknown_notes(self) -> tuple[str, ...]:
-        if not self._unknown:
-            return ()
-        most_first = sorted(self._unknown.items(), key=lambda kind: (-kind[1], kind[0]))
-        kinds = [
-            f"{count:,} {kind or 'without an extension'}"
-            for kind, count in most_first[:KINDS_LISTED_MAX]
-        ]
-        more = ", …" if len(self._unknown) > KINDS_LISTED_MAX else ""
-        left = f"skipped files of unknown format: {', '.join(kinds)}{more}"
-        return (f"{left} ({spell('--input-format')} sets their format)",)
+def unknown_format(name: str, selection: str) -> InputError:
+    """The error for a file that may have rows. ``selection`` is how to leave it out."""
+    return InputError(
+        f"{name}: unknown file format (supported: {' '.join(EXTENSIONS)}): specify it with "
+        f"{spell('--input-format')}, or select the other files with {selection}"
+    )
 
 
 def format_of(name: str) -> SourceFormat | None:

@@ -50,7 +50,7 @@ def test_new_files_are_found_and_skipped_folders_are_noted(tmp_path):
         [str(tmp_path)], kinds, rules=Rules.RELEASE_0_1, earlier=[f"{tmp_path}/a.csv"]
     )
     assert [file.name for file in found] == [f"{tmp_path}/a.csv", f"{tmp_path}/new.csv"]
-    assert "'_k=1' are skipped" in kinds.notes[0]
+    assert "are skipped, as in the job's first run" in min(kinds.notes)
 
 
 def test_deleted_files_of_a_table_are_not_kept(tmp_path):

@@ -22,7 +22,6 @@ def tree(tmp_path):
         "data/d.csv.gz",
         "data/c.Tsv.zst",
         "data/cc.csv.bz2",
-        "data/c.parquet.gz",
         "other/e.ARROW",
     ]:
         path = tmp_path / name
@@ -49,18 +48,9 @@ def test_a_folder_is_searched_in_order_without_hidden_files(tree):
     assert {file.size_bytes for file in found} == {5}
 
 
-def test_files_of_unknown_kinds_are_counted(tree):
-    (tree / "data" / "x.txt").write_text("id\n1\n")
+def test_a_file_that_is_named_must_have_a_format(tree):
     (tree / "data" / "export").write_text("id\n1\n")
-    for given in (str(tree / "data"), (tree / "data").as_uri()):
-        kinds = Kinds()
-        find_sources([given], kinds)
-        (note,) = kinds.notes
-        assert "unknown format: 2 .txt, 1 without an extension, 1 .gz (`input_format`" in note
-    kinds = Kinds("csv")
-    found = find_sources([str(tree / "data" / "*")], kinds)
-    assert {os.path.basename(file.name): file.format for file in found}["export"] == "csv"
-    assert kinds.notes == ()
+    assert find_sources([str(tree / "data" / "export")], Kinds("csv"))[0].format == "csv"
     with pytest.raises(InputError, match=r"unknown file format .*: specify it with `input_format`"):
         find_sources([str(tree / "data" / "export")])
 

@@ -14,10 +14,11 @@ from laminar.flow.connectors.watching.watcher import Watcher
 from laminar.io.location import below
 from laminar.io.naming import DELTA_LOG, natural_key
 from laminar.io.read.access.input_file import InputFile
-from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, table_at
+from laminar.io.read.discovery import FILE_LOGS, table_at
+from laminar.io.read.globs import is_hidden
 from laminar.io.read.listing import objects_below
 from laminar.io.read.plan import SourceFormat
-from laminar.io.read.sources import Kinds, SourceFile, reason
+from laminar.io.read.sources import SourceFile, reason
 from laminar.io.read.tables import iceberg_versions
 from laminar.state.snapshot import Json
 
@@ -34,7 +35,7 @@ class RemoteWatcher(Watcher):
         """The size and modification time of each object that is an input."""
         self._others: set[str] = set()
         """The objects that are no input now, but may have been with another pattern."""
-        is_table = root.startswith("iceberg:") or table_at(root, Kinds()) is not None
+        is_table = root.startswith("iceberg:") or table_at(root) is not None
         self._tables = {"."} if is_table else set()
 
     def __iter__(self) -> Iterator[str]:
@@ -115,11 +116,11 @@ class RemoteWatcher(Watcher):
         for depth, part in enumerate(parts):
             if self._tables and _folder(parts[:depth]) in self._tables:
                 return False
-            if part in UNREAD_LOGS and self._is_new(part):
-                self._skipped.commit_logs.add(part)
+            if part in FILE_LOGS:
+                self.unread_logs.add(part)
             if is_hidden(part):
                 return False
-        return self._is_wanted(parts[-1])
+        return self._is_wanted(parts[-1], name)
 
 
 def _table_roots(names: Collection[str]) -> Iterator[str]:

@@ -51,7 +51,8 @@ from laminar.io.hive import Keys, columns_of, keys_of
 from laminar.io.input_options import InputOptions
 from laminar.io.location import below, display_name
 from laminar.io.naming import natural_key
-from laminar.io.read.discovery import ICEBERG_METADATA, WILDCARD
+from laminar.io.read.discovery import ICEBERG_METADATA, file_log_at
+from laminar.io.read.globs import WILDCARD
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.listing import has_prefix
 from laminar.io.read.parquet.siblings import Siblings
@@ -130,6 +131,7 @@ class Folder(WatchedSource):
         """See :class:`~laminar.flow.connectors.sources.Source`."""
         facts, rules, outputs = FIRST_RUN.get()
         self._check_exists(is_first_run=facts is None)
+        self._check_log(None if self.path.startswith("iceberg:") else file_log_at(self.path))
         check_report_path(self.options.bad_rows, [self.path])
         wanted = self.wanted.excluding(self.path, outputs, may_cycle=self.on_repeat == "read")
         folder = replace(self, wanted=wanted)
@@ -196,14 +198,17 @@ class Folder(WatchedSource):
 
     def report_notes(self, watcher: Watcher) -> None:
         """Log what a listing has skipped. Raises :class:`~laminar.errors.InputError`."""
-        if watcher.unread_logs and self.on_repeat != "read":
-            raise InputError(
-                f"{self.display} has the commit log {min(watcher.unread_logs)}, which Laminar does "
-                "not read, so uncommitted or replaced files may repeat rows: pass "
-                'on_repeat="read" to flow.folder to read all files'
-            )
+        self._check_log(min(watcher.unread_logs, default=None))
         for note in watcher.take_notes():
             _log.warning("%s: %s", self.display, note)
+
+    def _check_log(self, log: str | None) -> None:
+        if log and self.on_repeat != "read":
+            raise InputError(
+                f"{self.display} has the commit log {log}, which a stream does not read, so "
+                "uncommitted or replaced files may repeat rows: pass "
+                'on_repeat="read" to flow.folder to read all files'
+            )
 
     def _check_exists(self, *, is_first_run: bool) -> None:
         if self.path.startswith("iceberg:"):

@@ -30,7 +30,7 @@ from laminar.flow.connectors.watching.lanes import (
 from laminar.flow.connectors.watching.migration import MigratedCursors
 from laminar.flow.connectors.watching.repeats import OnRepeat, may_repeat
 from laminar.io.location import below, display_name
-from laminar.io.read.sources import Kinds, SourceFile, canonical_name
+from laminar.io.read.sources import SourceFile, canonical_name
 from laminar.io.read.tables.opening import guarded, open_log
 from laminar.io.read.tables.versions import Commit, HistoryError, TableKind, TableLog, Version
 from laminar.state.snapshot import Json
@@ -43,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 def latest_version(root: str, key: str) -> Version | None:
     """The current version of the table that a :class:`TableFollower` would follow, if any."""
-    table = table_of(_location(root, key), Kinds())
+    table = table_of(_location(root, key))
     return None if table is None else open_log(*table, "").latest
 
 
@@ -149,16 +149,13 @@ class TableFollower:
 
     def _reopened(self) -> TableLog | None:
         """None if the table has no later version, or no version yet."""
-        table, kinds = self._table, Kinds()
+        table = self._table
         if table is None or table[0] == "Iceberg":  # the name may be that of its metadata file
-            table = table_of(self._location, kinds)
+            table = table_of(self._location)
         if table is None:
             return None
         if self._opened and table == self._table and self._call(self._opened.is_current):
             return None
-        if self._opened is None and "0" in self._lanes:
-            for note in kinds.notes:
-                _log.warning("%s", note)
         self._opened = open_log(*table, self._part_of(table[1]), self._until)
         self._table, self._first = table, None
         return self._opened

@@ -21,9 +21,10 @@ from laminar.flow.connectors.watching.contents import BLOCK_BYTES
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
 from laminar.flow.connectors.watching.names import uncompressed, unrotated
 from laminar.io.naming import DELTA_LOG, natural_key
-from laminar.io.read.discovery import UNREAD_LOGS, is_hidden, is_in_table, plain_file
+from laminar.io.read.discovery import FILE_LOGS, is_in_table, plain_file
+from laminar.io.read.globs import is_hidden
 from laminar.io.read.plan import SourceFormat
-from laminar.io.read.sources import Kinds, SourceFile, format_of
+from laminar.io.read.sources import Kinds, SourceFile, format_of, unknown_format
 from laminar.state.snapshot import Json
 
 NOTES_MAX: Final = 100
@@ -62,11 +63,11 @@ class Watcher(ABC):
         self._young: set[str] = set()
         """The files that a later poll will report, once they are old enough."""
         self._kinds = _KindsWithRotated(input_format)
-        self._format = input_format
-        self._skipped = Kinds(input_format)
-        """What there is no note on yet."""
+        self.unread_logs: set[str] = set()
+        """The commit logs of unsupported formats that a poll has seen."""
+        self._notes: list[str] = []
         self._noted: set[str] = set()
-        """The extensions and names that need no further note."""
+        """The cases that need no further note."""
 
     @abstractmethod
     def poll(self) -> list[str]:
@@ -130,21 +131,16 @@ class Watcher(ABC):
         """The names under which the last poll has seen a local file."""
         return []
 
-    @property
-    def unread_logs(self) -> set[str]:
-        """The commit logs of unsupported formats that :meth:`take_notes` has yet to report."""
-        return self._skipped.commit_logs
-
-    def take_notes(self) -> tuple[str, ...]:
-        """The notes that a shuffle has on files that it skips, once for each kind of file."""
-        skipped, self._skipped = self._skipped, Kinds(self._format)
-        return skipped.notes
+    def take_notes(self) -> list[str]:
+        """The new notes on files that are skipped."""
+        notes, self._notes = self._notes, []
+        return notes
 
     def _is_too_young(self, name: str, modified_ns: int) -> bool:
         if not self._wanted.is_too_young(modified_ns):
             return False
         if modified_ns / 1e9 > time.time() + CLOCK_SKEW_S_MAX and self._is_new("future"):
-            self._skipped.other_notes.add(
+            self._notes.append(
                 f"min_age_s holds back files that are dated in the future, such as {name}"
             )
         return True
@@ -155,21 +151,22 @@ class Watcher(ABC):
             return True
         former = next(filter(f"{name}/".startswith, self._wanted.former_outputs), None)
         if former and self._is_new(former):
-            self._skipped.other_notes.add(
+            self._notes.append(
                 f"{former} is skipped, because it was an output of this job: to read its files, "
                 "give it another name"
             )
         return former is not None
 
-    def _is_wanted(self, name: str) -> bool:
+    def _is_wanted(self, name: str, path: str) -> bool:
+        """Raises :class:`~laminar.errors.InputError` for rows of an unknown format."""
         current = name if unrotated(name) == name else uncompressed(unrotated(name))
         if not (self._wanted.matches(name) or self._wanted.matches(current)):
             return False
-        if self._kinds.of(name):
-            return True
-        if self._is_new(os.path.splitext(name)[1].lower()):
-            self._skipped.accepts(name)
-        return False
+        if not self._kinds.may_have_rows(current):
+            return False
+        if not self._kinds.of(name):
+            raise unknown_format(path, "`pattern`")
+        return True
 
     def _is_new(self, kind: str) -> bool:
         is_new = kind not in self._noted and len(self._noted) < NOTES_MAX
@@ -334,12 +331,12 @@ class FolderWatcher(Watcher):
             root = self._root
             visible = [entry for entry in visible if not self._is_output(entry.path[len(root) :])]
         directory.children = [entry.path for entry in visible if entry.is_dir()]
-        self._skipped.commit_logs.update(filter(self._is_new, UNREAD_LOGS.intersection(entries)))
+        self.unread_logs.update(log for log in FILE_LOGS if log in entries)
         return {
             entry.path: entry.inode()
             for entry in visible
             if not entry.is_dir()
-            if entry.path in directory.inodes or self._is_wanted(entry.name)
+            if entry.path in directory.inodes or self._is_wanted(entry.name, entry.path)
         }
 
     def _update(self, directory: _Directory, inodes: dict[str, int]) -> list[str]:
@@ -375,9 +372,7 @@ class FolderWatcher(Watcher):
         if own in self._stamps or own in self._links.values():
             self._aliases.add(path)
             if self._is_new("link"):
-                self._skipped.other_notes.add(
-                    f"links to files that are read are skipped, such as {path}"
-                )
+                self._notes.append(f"links to files that are read are skipped, such as {path}")
             return True
         self._links[path] = own
         return False

@@ -42,7 +42,6 @@ class DeltaVersion:
         local = local_path(table)
         place = os.path.realpath(local) if local else options["table_uri"]
         self.identity: Hashable = self.id, place
-        self.order: tuple[int, ...] = (self.number,)
         self.label = f"version {self.number}"
         self._latest = self._columns()
 

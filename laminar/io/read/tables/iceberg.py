@@ -57,13 +57,6 @@ class IcebergVersion:
         self.table = _open(name)
         metadata = self.table.metadata
         self.identity: Hashable = metadata.table_uuid, metadata.location
-        # Only a catalog knows that its version was committed.
-        is_committed = name.startswith("iceberg:")
-        self.order: tuple[int, ...] = (
-            is_committed,
-            metadata.last_sequence_number or 0,
-            metadata.last_updated_ms,
-        )
         self.label = self.table.metadata_location.rpartition("/")[2]
         self._schema = schema_to_pyarrow(self.table.schema(), include_field_ids=False)
         self._columns = {field.name: field for field in self.table.schema().fields}

@@ -19,9 +19,8 @@ class TableVersion(Protocol):
 
     identity: Hashable
     """Equal for all versions of one table."""
-    order: tuple[int, ...]
-    """Greater for a later version."""
     label: str
+    """Names the version."""
 
     def files(self) -> list[SourceFile]:
         """The version's data files, or one placeholder if the table is empty."""

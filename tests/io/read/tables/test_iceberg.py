@@ -64,21 +64,11 @@ def test_added_column_has_its_default_in_older_files(table):
     assert read("iceberg:c.n.t", where="n = 7")[0]["n"].to_pylist() == [7]
 
 
-def test_path_inside_a_catalog_table_has_no_deleted_rows(table, tmp_path):
-    table.append(rows(1, 2))
-    table.delete("id = 1")
-    (folder,) = tmp_path.rglob("data")
-    (live,) = table.scan().plan_files()
-    for path in (folder, f"{folder}/*.parquet", live.file.file_path):
-        assert read(str(path))[0]["id"].to_pylist() == [2]
-
-
-@pytest.mark.parametrize("version", ["00000", "00001"])
-def test_path_of_a_catalog_table_with_ambiguous_versions_is_refused(table, tmp_path, version):
+def test_any_path_into_a_table_of_a_catalog_is_refused(table, tmp_path):
+    """Its newest metadata file may be that of a failed commit."""
     table.append(rows(1))
-    next(tmp_path.rglob("metadata")).joinpath(f"{version}-other.metadata.json").touch()
     (file,) = tmp_path.rglob("*.parquet")
-    for path in (tmp_path, file.parent, file, tmp_path / "**/*.parquet"):
+    for path in (file.parents[2], file.parent, file, tmp_path / "**/*.parquet"):
         for scheme in ("", "file://"):
             with pytest.raises(InputError, match=r"is an Iceberg table.*iceberg:CATALOG"):
                 read(f"{scheme}{path}")
@@ -127,17 +117,16 @@ def test_version_hint_of_a_hadoop_catalog_is_only_a_hint(metadata):
         if hint is None:
             (metadata / "version-hint.text").unlink()
         for name in (metadata.parent, metadata.parent.as_uri(), metadata.parent / "data"):
-            ids, notes = ids_and_notes(name)
-            assert ids == [1, 2]
-            assert ("its latest commit, v10.metadata.json" in notes) == (hint != "10\n")
+            assert ids_and_notes(name) == ([1, 2], "")
 
 
-def test_newer_file_that_may_be_uncommitted_is_noted(metadata):
+def test_newer_file_that_may_be_uncommitted_is_refused(metadata):
     _, hinted, newest = sorted(it.name for it in metadata.glob("*.metadata.json"))
     (metadata / "version-hint.text").write_text(hinted)
-    ids, notes = ids_and_notes(metadata.parent)
-    assert ids == [1]
-    assert f"to read {newest}, name that file" in notes
+    with pytest.raises(InputError, match="only its catalog knows"):
+        ids_and_notes(metadata.parent)
+    (metadata / "version-hint.text").write_text(newest)
+    assert ids_and_notes(metadata.parent) == ([1, 2], "")
 
 
 def test_damaged_delete_file_is_refused(tmp_path):

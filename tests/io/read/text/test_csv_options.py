@@ -36,7 +36,7 @@ def test_a_european_spreadsheet_export_is_read(tmp_path):
 def test_compressed_tsv_without_a_header_is_read(tmp_path):
     text = "1\t\t7\n2\tb\t\n"
     (tmp_path / "x.tsv.bz2").write_bytes(bz2.compress(text.encode()))
-    (tmp_path / "x.tsv.zst").write_bytes(pa.compress(text.encode(), "zstd", asbytes=True))
+    (tmp_path / "y.tsv.zst").write_bytes(pa.compress(text.encode(), "zstd", asbytes=True))
     table, _ = read(tmp_path, **csv(names=("id", "b", "c"), nulls=("",)))
     assert rows_of(table) == [(1, None, 7), (2, "b", None)] * 2
     (tmp_path / "empty.tsv").write_text("")
