@@ -21,6 +21,7 @@ from laminar.arrow.ipc_limits import UNREADABLE, check_carried
 from laminar.arrow.known_schema import KnownSchema
 from laminar.arrow.nested_types import any_type
 from laminar.arrow.pandas_index import with_named_index
+from laminar.arrow.polars_objects import check_no_objects
 from laminar.arrow.unifying import concat
 from laminar.config import Compression
 from laminar.errors import BatchTooLargeError, ProtocolError
@@ -116,6 +117,7 @@ def _reader_of(data: pa.Table | SupportsArrowStream) -> pa.RecordBatchReader:
     if isinstance(data, pa.RecordBatchReader):
         return data  # the C interface would turn its exceptions into ArrowInvalid
     if not isinstance(data, pa.Table):
+        check_no_objects(data)
         data = with_named_index(data)
     return (
         data.to_reader() if isinstance(data, pa.Table) else pa.RecordBatchReader.from_stream(data)

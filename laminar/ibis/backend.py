@@ -24,7 +24,9 @@ from ibis.util import gen_name, normalize_filenames, promote_list
 from pyarrow.dataset import Dataset
 
 from laminar import __version__
+from laminar.arrow.polars_objects import check_no_objects
 from laminar.arrow.readers import shared_reader
+from laminar.config.arguments import checks_arguments
 from laminar.context.context import Context
 from laminar.errors import ConfigError, OutputError, QueryError
 from laminar.ibis.compiler import Compiler
@@ -236,6 +238,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
                 raise
             raise TableNotFound(table_name) from error
 
+    @checks_arguments()
     def create_table(
         self,
         name: str,
@@ -259,6 +262,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         self._create("TABLE", name, table, overwrite)
         return self.table(name)
 
+    @checks_arguments()
     def create_view(
         self, name: str, /, obj: ibis.Table, *, database: Any = None, overwrite: bool = False
     ) -> ibis.Table:
@@ -267,17 +271,20 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         self._views[name] = obj, self._create("VIEW", name, obj, overwrite)
         return self.table(name)
 
+    @checks_arguments()
     def drop_view(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
         """With ``force``, the view need not exist."""
         name = self._prefix(database) + name
         self.raw_sql(f"DROP VIEW {'IF EXISTS' if force else ''} {quoted(name)}")
         self._views.pop(name, None)
 
+    @checks_arguments()
     def drop_table(self, name: str, /, *, database: Any = None, force: bool = False) -> None:
         """With ``force``, the table need not exist. The files of an input are never deleted."""
         name = self._prefix(database) + name
         self.raw_sql(f"DROP TABLE {'IF EXISTS' if force else ''} {quoted(name)}")
 
+    @checks_arguments()
     def insert(
         self, name: str, /, obj: Any, *, database: Any = None, overwrite: bool = False
     ) -> None:
@@ -301,6 +308,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         if isinstance(op.data.obj, Dataset):  # it may be larger than memory
             rows = op.data.obj.scanner().to_reader().cast(op.schema.to_pyarrow())
         else:
+            check_no_objects(op.data.obj)
             rows = op.data.to_pyarrow(op.schema)
         self.context.register(op.name, rows)
         weakref.finalize(op, self._unused.append, op.name)

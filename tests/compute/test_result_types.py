@@ -162,13 +162,12 @@ def test_each_file_has_the_metadata_that_its_call_has_set(tmp_path):
     assert found == [{b"first": b"0"}, {b"first": b"12"}]
 
 
-def test_class_names_that_differ_between_files_are_dropped_with_a_note(tmp_path):
+def test_class_names_that_differ_between_files_are_refused(tmp_path):
     pq.write_table(pictures(), tmp_path / "a.parquet")
     pq.write_table(pictures(LABEL | {"names": ["dog", "cat"]}), tmp_path / "b.parquet")
     files = list(tmp_path.iterdir())
-    summary = laminar.map_batches(lambda batch: batch, files, workers=1, out=tmp_path / "out")
-    assert features_in(tmp_path / "out") == {"image": IMAGE}
-    assert "feature of column 'label'" in summary.notes[0]
+    with pytest.raises(laminar.InputError, match="'label' has other class labels in"):
+        laminar.map_batches(lambda batch: batch, files, workers=1, out=tmp_path / "out")
 
 
 def run_as(job, function, **options):
@@ -281,12 +280,13 @@ def test_metadata_that_a_file_cannot_have_is_reported(job, tmp_path):
         first = batch["id"][0].as_py()
         column = {"encoding": "WKB", "geometry_types": ["Polygon" if first else "Point"]}
         geo = json.dumps({"primary_column": "shape", "columns": {"shape": column}})
-        return pa.table({"shape": [b""]}, metadata={"geo": geo, "raw": b"\xff", "id": str(first)})
+        return pa.table({"shape": [b""]}, metadata={"geo": geo, "raw": b"\xff"})
 
     notes = run_as(job, tag, out=tmp_path / "out").notes
-    assert len(notes) == 2
+    assert len(notes) == 1
     assert "'raw', which is not UTF-8" in " ".join(notes)
-    assert "'id' differs between batches" in " ".join(notes)
+    with pytest.raises(laminar.FunctionError, match="'id' differs between batches"):
+        run_as(job, lambda batch: batch.replace_schema_metadata({"id": str(batch["id"][0])}))
     assert len(pl.read_parquet(tmp_path / "out")) == 6
     geo = json.loads(pq.read_table(tmp_path / "out").schema.metadata[b"geo"])
     assert geo["columns"]["shape"]["geometry_types"] == []

@@ -275,15 +275,12 @@ def test_a_result_that_was_read_is_refused(first_use, context, tmp_path):
             use()
 
 
-def test_the_rest_of_a_result_is_an_input_once(context, caplog):
+def test_a_partly_read_result_is_no_input(context):
     result = context.sql("select value from generate_series(1, 100000) order by value")
     taken = result.read_next_batch().num_rows
-    assert 0 < taken < 100_000
-    query = "select min(value), count(*) from r"
-    assert rows(context, query, {"r": result}) == [(taken + 1, 100_000 - taken)]
-    assert f"without the {taken:,} rows already read" in caplog.text
-    with pytest.raises(InputError, match="already read"):
-        context.sql(query, {"r": result})
+    with pytest.raises(InputError, match="already read, wholly or in part"):
+        context.sql("select count(*) from r", {"r": result})
+    assert 0 < taken == 100_000 - result.read_all().num_rows < 100_000
 
 
 def test_a_materialized_view_is_a_view_if_its_rows_cannot_be_stored(context, monkeypatch, caplog):
@@ -339,7 +336,7 @@ def test_a_reader_that_has_ended_with_a_failure_is_refused(context, failure):
         context.sql("select count(*) from r", inputs)
 
 
-def test_a_reader_that_recovers_before_its_first_batch_is_read_with_a_warning(context, caplog):
+def test_a_reader_that_recovers_may_have_skipped_a_batch_and_is_refused(context):
     def checked(batch):
         if batch is None:
             raise TimeoutError("not yet")
@@ -349,8 +346,8 @@ def test_a_reader_that_recovers_before_its_first_batch_is_read_with_a_warning(co
     inputs = {"r": pa.RecordBatchReader.from_batches(ORDERS.schema, batches)}
     with pytest.raises(InputError, match="not yet"):
         context.sql("select count(*) from r", inputs)
-    assert rows(context, "select count(*) from r", inputs) == [(100,)]
-    assert "may have skipped a batch" in caplog.text
+    with pytest.raises(InputError, match="failed in an earlier call"):
+        context.sql("select count(*) from r", inputs)
 
 
 def test_any_reader_is_refused_the_second_time(context):

@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.nested_types import any_type
+from laminar.arrow.polars_objects import check_no_objects
 from laminar.io.nested import Field, map_children
 from laminar.support.libraries import is_instance, library_of
 
@@ -42,7 +43,8 @@ def table_of(columns: Mapping[Any, Any]) -> pa.Table:
 def _named_column(name: str, values: Any) -> pa.Table:
     """A polars Series converts as in a frame, unless Arrow would get the addresses of objects."""
     if is_instance(values, "polars", "Series") and str(values.dtype) != "Object":
-        return pa.table(values.to_frame(name))
+        check_no_objects(frame := values.to_frame(name))
+        return pa.table(frame)
     return pa.table({name: _column_of(values)})
 
 

@@ -14,6 +14,7 @@ import pyarrow as pa
 from laminar.arrow.codec import copied
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.batch.function_results.features import Described, fitted, have_same_values
+from laminar.errors import FunctionError
 from laminar.io.dialects import geo, hugging_face, pandas
 from laminar.io.dialects.hugging_face import denies_features, features_of, with_features
 from laminar.io.memory_budget import BATCH_BYTES_MAX
@@ -125,21 +126,16 @@ class ResultMetadata:
                 )
 
 
-def for_one_file(
-    batches: Iterable[pa.RecordBatch], warn: Callable[[str], None]
-) -> Iterator[pa.RecordBatch]:
+def for_one_file(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
     """Check batches whose file gets the metadata of the first one with rows."""
     first: pa.Schema | None = None
-    reported: set[bytes] = set()
     for batch in map(_without_geometry_summary, batches):
         if batch.num_rows:
             first = first or batch.schema
-            for key in _changed_keys(first, batch.schema) - reported:
-                reported.add(key)
-                warn(
-                    f"warning: the metadata {key.decode(errors='replace')!r} differs between "
-                    "batches of the result, and a file has only that of its first batch: set the "
-                    "same metadata on all batches, or return it as a column"
+            if keys := _changed_keys(first, batch.schema):
+                raise FunctionError(
+                    f"the metadata {min(keys).decode(errors='replace')!r} differs between batches "
+                    "of the result: set the same metadata on all batches, or return it as a column"
                 )
         yield batch
 

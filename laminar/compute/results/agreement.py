@@ -11,6 +11,7 @@ import pyarrow as pa
 from laminar.batch.output.results import TaskFiles
 from laminar.compute.results.result_type import ResultType, TypeConflictError
 from laminar.errors import FunctionError
+from laminar.io.dialects.hugging_face import check_classes, features_of
 from laminar.io.schema import unpack_schema
 from laminar.io.target import File
 
@@ -23,6 +24,11 @@ def combined(results: Sequence[TaskFiles]) -> TaskFiles:
     filled = [partition for partition, result in enumerate(results) if result.rows]
     for partition in filled:
         _check_same_columns(filled[0], results[filled[0]], partition, results[partition])
+    schemas = {results[partition].schema: partition for partition in filled}
+    if len(schemas) > 1:
+        check_classes(
+            {f"partition {n}": features_of(unpack_schema(it)) for it, n in schemas.items()}
+        )
     if filled:
         reference = results[filled[0]]
     else:

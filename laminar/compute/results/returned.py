@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.arrow.pandas_index import with_named_index
+from laminar.arrow.polars_objects import check_no_objects
 from laminar.arrow.readers import RepeatableReader
 from laminar.batch.function_results.columns import is_dict, table_of
 from laminar.compute.function import user_code
@@ -63,6 +64,7 @@ def _as_reader(data: Any, subject: Subject) -> pa.RecordBatchReader:
         return _as_reader(data.to_arrow_reader(RESULT_BATCH_ROWS), subject)
     if library == "polars" and hasattr(data, "collect"):
         data = data.collect()
+    check_no_objects(data)
     if type(data).__name__ == "Series" and not _holds_rows(data):
         data = data.to_frame()
     data = with_named_index(data)

@@ -63,7 +63,7 @@ class ResultSink:
             partition, limit // HELD_SHARE, attempt.job.buffers().spill_dir, known
         )
         if may_differ:
-            batches = for_one_file(batches, attempt.warn)
+            batches = for_one_file(batches)
         settled = settler.settled(batches, may_differ=may_differ)
         flush = write_files(attempt, self.destination, divide(limit, 1), partition, settled, text)
         return partial(settler.describe, flush)

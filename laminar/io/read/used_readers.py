@@ -1,12 +1,10 @@
 """Remembers the Arrow readers that have given rows. Each would be short or empty a second time.
 
-A reader is refused as an input if it has ended, or if an earlier call took rows from it. If only
-the caller has taken some batches, the remaining ones are the input, and a note says so.
+A reader is refused as an input if it has given rows, to anyone, or failed.
 """
 
 from __future__ import annotations
 
-import logging
 import weakref
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
@@ -18,15 +16,11 @@ import pyarrow as pa
 from laminar.arrow.readers import shared_reader
 from laminar.errors import InputError
 
-_log = logging.getLogger(__name__)
-
 
 @dataclass(slots=True)
 class _Usage:
     rows: int = 0
     """The rows that have been taken."""
-    has_rest: bool = True
-    """Whether the caller may pass on the other rows."""
     has_failed: bool = False
     """Whether it has raised an error, after which a generator seems to have no more rows."""
     reading: Lock = field(default_factory=Lock)
@@ -47,11 +41,9 @@ def tracked_reader(schema: pa.Schema, batches: Iterable[pa.RecordBatch]) -> pa.R
 
 
 def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
-    """The remaining rows of ``reader``. Raises ``InputError`` if it is used up or in use."""
+    """All rows of ``reader``. Raises ``InputError`` if it was used, or is in use."""
     usage = _usages.setdefault(reader, _Usage())
-    _check_rest(usage)
-    if usage.rows:
-        _log.warning("an input is a result without the %s rows already read", f"{usage.rows:,}")
+    _check_unused(usage)
     # The C interface would turn an interrupt in the caller's generator into ArrowInvalid.
     is_plain = type(reader) is pa.RecordBatchReader
     stream = reader if is_plain else pa.RecordBatchReader.from_stream(reader)
@@ -60,23 +52,19 @@ def tracked_input(reader: pa.RecordBatchReader) -> pa.RecordBatchReader:
         if not usage.reading.acquire(blocking=False):
             raise _used_error("another call is reading")
         try:
-            _check_rest(usage)  # another thread's call may have read it since
-            usage.has_rest = False
+            _check_unused(usage)  # another thread's call may have read it since
             yield from _counted(stream, usage)
         finally:
             usage.reading.release()
-        if usage.has_failed:
-            problem = "an input is a reader that failed in an earlier call"
-            if not usage.rows:
-                raise InputError(f"{problem}: pass a new one")
-            _log.warning("%s, so it may have skipped a batch", problem)
 
     return pa.RecordBatchReader.from_batches(stream.schema, batches())
 
 
-def _check_rest(usage: _Usage) -> None:
-    if usage.rows and not usage.has_rest:
-        raise _used_error("was already read")
+def _check_unused(usage: _Usage) -> None:
+    if usage.has_failed:
+        raise InputError("an input is a reader that failed in an earlier call: pass a new one")
+    if usage.rows:
+        raise _used_error("was already read, wholly or in part")
 
 
 def _used_error(state: str) -> InputError:
@@ -96,5 +84,3 @@ def _counted(batches: Iterable[pa.RecordBatch], usage: _Usage) -> Iterator[pa.Re
     except BaseException:
         usage.has_failed = True
         raise
-    finally:
-        usage.has_rest = False

@@ -11,6 +11,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from laminar.arrow.pandas_index import with_named_index
+from laminar.arrow.polars_objects import check_no_objects
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import InputError, OutputError
 from laminar.io.dialects.pandas import range_index
@@ -32,6 +33,7 @@ def open_stream(data: Any) -> pa.RecordBatchReader:
     """A reader of anything with ``__arrow_c_stream__``; a named pandas index becomes a column."""
     if isinstance(data, pa.RecordBatchReader):
         return tracked_input(data)
+    check_no_objects(data)
     reader = pa.RecordBatchReader.from_stream(with_named_index(data))
     index = range_index(reader.schema)
     if index is None or not isinstance(data, Sized) or len(data) != len(index.values):

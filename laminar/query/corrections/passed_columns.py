@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 
-from laminar.io.dialects.hugging_face import features_of, with_features
+from laminar.io.dialects.hugging_face import check_classes, features_of, with_features
 from laminar.io.nested import storage, tag
 from laminar.io.schema import physical_type, unpack_schema
 from laminar.query.corrections.algebra import relations as rel
@@ -45,6 +45,13 @@ def passed_columns(root: Relation, catalog: Catalog) -> dict[int, PassedColumn]:
         elif isinstance(rows, Union):
             for position, column in enumerate(rows.columns):
                 first, *others = (origins.get(branch.columns[position]) for branch in rows.branches)
+                check_classes(
+                    {
+                        f"branch {number} of a union": {f"#{position + 1}": origin.feature}
+                        for number, origin in enumerate((first, *others), 1)
+                        if origin
+                    }
+                )
                 if all(_agree(first, other) for other in others):
                     origins[column] = first
     found = map(origins.get, root.columns)

@@ -53,8 +53,6 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
     check_columns(schema, (*writing.partition_by, *spec.sort_columns), RESULT)
     check_sortable(schema, writing.order)
     check_folders(schema, writing.partition_by)
-    if writing.append:
-        check_appendable(spec, schema)
 
     categories: dict[str, tuple[str, ...]] = {}
     for sort_column in spec.sort_columns:
@@ -79,6 +77,8 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
             notes += (note,)
     if metadata:
         schema = schema.with_metadata(metadata | (schema.metadata or {}))
+    if writing.append:
+        check_appendable(spec, schema)
     layout = Layout(
         pack_schema(schema), dictionary_columns=(), row_bytes=0.0, categories=categories
     )
