@@ -161,6 +161,15 @@ def test_a_script_is_checked_through_its_views():
         check_for_duckdb("create view v as select d as e from t; select e from v order by all")
 
 
+def test_a_query_for_duckdb_rounds_no_text_and_can_be_checked(path):
+    for sql in ("from t join t u on t.s = u.id", "from t join (select 1 as s) using (s)"):
+        with pytest.raises(SqlError, match="would be rounded"):
+            check_for_duckdb(sql)
+    for sql in (f"from t, '{path}' u", "pivot t on s using count(*)"):
+        with pytest.raises(SqlError, match="cannot be checked"):
+            check_texts(duckdb.connect, sql, {"t": (ROWS.schema, TextFacts())})
+
+
 @pytest.mark.parametrize(
     "where",
     [

@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pyarrow.parquet as pq
 
 from laminar.errors import QueryError
-from laminar.io.read.plan import Layout
+from laminar.io.read.plan import Layout, TextFacts
 from laminar.io.schema import pack_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.corrections import rewriting
@@ -32,7 +32,9 @@ def engine_with(folder, paths, time_zone=None):
             schema=rows.schema,
             is_sample=True,
             number=len(tables),
-            plan=SimpleNamespace(layout=Layout(pack_schema(rows.schema), (), row_bytes=8)),
+            plan=SimpleNamespace(
+                layout=Layout(pack_schema(rows.schema), (), row_bytes=8), texts=TextFacts()
+            ),
             widest_piece=None,
         )
         for registered in (name, f'"input {name}"'):

@@ -29,7 +29,8 @@ _ORDERING: Final = re.compile(
     r"(arg_?|list_|array_)?(min|max)(_by|_null|_nulls_last)?|greatest|least|median|quantile\w*"
     r"|(list|array)_(reverse_)?sort|(list|array)_grade_up|\w*(THAN|BETWEEN)\w*"
 )
-_ABOUT_TEXT: Final = re.compile("VARCHAR|collation|Cannot (plan|serialize)")
+_ABOUT_TEXT: Final = re.compile("VARCHAR|collation")
+_WITHOUT_PLAN: Final = re.compile("(?i)serializ|statement of type MULTI")
 
 
 def check_texts(
@@ -56,12 +57,14 @@ def check_texts(
             if use := misuse([column]):
                 raise SqlError(refusal(column[1], doubts[column], use))
     for node, texts in plans(valueless):
-        if _is_implicit_cast(node, texts) and _may_round(node) and not _is_marked(node["children"]):
-            text = _written(node, texts[-1]).decode(errors="replace") or "a column"
-            raise SqlError(
-                f"{text} is text, which would be rounded to {node['return_type']['id']}: compare "
-                "text with text, or cast it to a number, as in x::DOUBLE"
-            )
+        name, operands = _operation(node)
+        for cast in (operand for operand in operands if _is_implicit_cast(operand, texts)):
+            if _may_round(cast, is_compared=name.startswith("COMPARE")):
+                text = _written(cast, texts[-1]).decode(errors="replace") or "a column"
+                raise SqlError(
+                    f"{text} is text, which would be rounded to {cast['return_type']['id']}: "
+                    "compare text with text, or cast it to a number, as in x::DOUBLE"
+                )
 
 
 def plan_nodes(
@@ -82,6 +85,11 @@ def plan_nodes(
                 plan = list(nodes(json.loads(connection.execute(call).fetchall()[0][0])))
             except RecursionError:
                 raise SqlError("an expression is nested too deeply: split it") from None
+            if statement.type.name in ("SELECT", "MULTI") and _WITHOUT_PLAN.search(_error(plan[0])):
+                raise SqlError(
+                    f"the query cannot be checked ({_error(plan[0])}): pass the files that it "
+                    "reads as inputs, and list the values of a PIVOT"
+                )
             yield from ((node, texts) for node in plan)
             if len(texts) < len(statements):
                 connection.execute(statement.query).fetchall()
@@ -97,18 +105,11 @@ def _create(connection: Any, name: str, schema: pa.Schema, marked: Collection[st
 
 def _misuse(node: Node, texts: list[bytes]) -> str | None:
     """What a node of a plan cannot do with a marked column."""
-    if _ABOUT_TEXT.search(error := node.get("error_message", "").partition("\n")[0]):
+    if _ABOUT_TEXT.search(error := _error(node)):
         return f"{COMPUTED} ({error})"
     if "null_order" in node:
         return ORDERED if _is_marked([node["expression"]]) else None
-    if "comparison" in node:  # the condition of a join
-        name, operands = node["comparison"], [node["left"], node["right"]]
-    elif "expression_class" in node:
-        name, operands = node["type"], node.get("children", [])
-        if not name.startswith("COMPARE"):
-            name = node.get("qname", {}).get("path", [""])[-1]
-    else:
-        return None
+    name, operands = _operation(node)
     if name.startswith("arg") or name.endswith("_by"):  # the first argument is only returned
         operands = operands[1:]
     if not _is_marked(operands):
@@ -120,6 +121,20 @@ def _misuse(node: Node, texts: list[bytes]) -> str | None:
         map(ISO_DATE.match, values)
     )
     return COMPARED if is_date or _is_implicit_cast(node, texts) else None
+
+
+def _operation(node: Node) -> tuple[str, list[Node]]:
+    """The comparison or function of a node, and its operands."""
+    if "comparison" in node:  # the condition of a join
+        return node["comparison"], [node["left"], node["right"]]
+    if "expression_class" not in node:
+        return "", []
+    function = node.get("qname", {}).get("path", [""])[-1]
+    return node["type"] if "COMPARE" in node["type"] else function, node.get("children", [])
+
+
+def _error(node: Node) -> str:
+    return str(node.get("error_message", "")).partition("\n")[0]
 
 
 def _is_marked(operands: list[Node]) -> bool:
@@ -150,12 +165,12 @@ def _is_implicit_cast(node: Node, texts: list[bytes]) -> bool:
     return not (is_own and any(_WRITTEN_CAST.match(_written(node, text)) for text in texts))
 
 
-def _may_round(cast: Node) -> bool:
+def _may_round(cast: Node, *, is_compared: bool) -> bool:
     target, (child,) = cast["return_type"], cast["children"]
     if not _NUMBER.fullmatch(target["id"]):
         return False
     if child["type"] != "VALUE_CONSTANT":
-        return True
+        return is_compared and not _is_marked([child])
     try:
         scaled = Decimal(_constant(child) or 0).scaleb((target["type_info"] or {}).get("scale", 0))
     except InvalidOperation:  # DuckDB refuses it, or it is hexadecimal
