@@ -172,7 +172,8 @@ def test_a_csv_file_in_ranges_has_the_rows_of_the_whole(tmp_path, monkeypatch, s
     monkeypatch.setattr(csv_pieces, "PIECE_BYTES", random.randrange(20, 200))
     values = ["a", "", 'say "b"', "c,d", "e\nf", "\n", "1,g\n" * 30, '2,"h"\r\n3,"i']
     values = random.sample(values, 3)
-    rows = [{"id": n, "s": random.choice(values)} for n in range(60)] + [{"id": 60, "s": "z"}]
+    rows = [{"id": n, "s": random.choice(values) or None} for n in range(60)]
+    rows.append({"id": 60, "s": "z"})
     with (path := tmp_path / "x.csv").open("w", newline="", encoding="utf-8-sig") as file:
         writer = csv.DictWriter(file, ["id", "s"], lineterminator=random.choice(["\n", "\r\n"]))
         writer.writeheader()
@@ -241,5 +242,5 @@ def test_a_column_that_is_empty_at_first_is_not_text_in_silence(tmp_path, caplog
 
 
 def test_the_note_on_a_text_column_names_the_value_that_makes_it_text(tmp_path):
-    put(tmp_path, "a.csv", "id,v\n" + "1,7\n" * 20_000 + "2,NA\n")
-    assert read_as_job(tmp_path)[2][0].endswith("line 20,002 has 'NA')")
+    put(tmp_path, "a.csv", "id,v\n" + "1,7\n" * 20_000 + "2,?\n")
+    assert read_as_job(tmp_path)[2][0].endswith("line 20,002 has '?')")

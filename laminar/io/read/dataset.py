@@ -8,6 +8,7 @@ from itertools import chain
 
 import pyarrow as pa
 
+from laminar.io.location import shown_name
 from laminar.io.nested import Field, FieldPath, map_fields, walk
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.folder_columns import shadowing_keys, with_folders
@@ -16,15 +17,19 @@ from laminar.io.read.parquet.decoding import is_short_decimal
 from laminar.io.read.plan import SMALL_BYTES, Rules, Split
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import json_numbers
+from laminar.io.read.text.csv_hints import Hint
 from laminar.io.read.text.csv_types import (
     ANY_NUMBER,
-    DATE_ORDERS,
+    LONG_NUMBER,
     Types,
     candidates,
     counterparts,
     is_undecided,
+    order_of,
     settle,
+    stands_for,
 )
+from laminar.support.option_names import spell
 
 
 def unify(
@@ -57,7 +62,7 @@ def _without_mixed_numbers(fact: FileFacts, names: Collection[str]) -> FileFacts
     fitting: list[Types | None] = []
     for name, types in zip(fact.schema.names, fact.fitting, strict=False):
         if types and name in names:
-            fitting.append(tuple(kind for kind in types if kind != ANY_NUMBER))
+            fitting.append(tuple(kind for kind in types if kind not in (ANY_NUMBER, LONG_NUMBER)))
         else:
             fitting.append(types)
     return replace(fact, fitting=tuple(fitting))
@@ -96,7 +101,7 @@ def doubtful_columns(facts: Sequence[FileFacts]) -> dict[str, str]:
         name: f"{hint.example}: convert it with {hint.option}"
         for fact in facts
         for name, hint in fact.options.items()
-        if name in fact.schema.names and fact.schema.field(name).type == pa.string()
+        if not hint.is_code and name in fact.schema.names
     }
 
 
@@ -118,7 +123,9 @@ def split_of(fact: FileFacts, pieces: Sequence[Piece]) -> Split:
         scan=fact.scan,
         rules=fact.source.rules,
         shadowed=fact.shadowed,
+        dialect=fact.dialect,
         undecided=fact.undecided,
+        doubtful=tuple(name for name in fact.undecided if name in fact.options),
         rounded=tuple((path, int(rounding.loss)) for path, rounding in fact.precision.lost.items()),
         exact=fact.exact,
         is_simple=is_small and is_standard,
@@ -183,16 +190,16 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
         for name, types in fitting.items()
         if name not in texts and kinds[name] == pa.string() and is_undecided(types)
     )
-    date_orders = tuple(
-        (name, kind.field(0).name) for name, kind in kinds.items() if kind in DATE_ORDERS.values()
-    )
+    date_orders = tuple((name, order_of(kind)) for name, kind in kinds.items() if order_of(kind))
     numbers = tuple(
         name for name in kinds if _has_any_notation(kinds[name], fitting.get(name), rules)
     )
-    kinds |= {name: pa.date32() for name, _ in date_orders}
+    kinds |= {name: stands_for(kinds[name]) for name, _ in date_orders}
     kinds |= dict.fromkeys(numbers, pa.float64())
     exact = tuple(dict.fromkeys(chain.from_iterable(file.exact for file in files)))
     short = frozenset(name for name in kinds if rules.since_0_4 and is_short_decimal(kinds[name]))
+    stated = texts.union(*(fact.schema.names for fact in facts if fact.source.format != "csv"))
+    hints = _hints(files, {name for name in kinds if kinds[name] == pa.string()} - stated)
 
     def settled(fact: FileFacts) -> FileFacts:
         names = _ordered(fact.schema.names, facts[0].schema.names)
@@ -200,6 +207,7 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
             fact,
             schema=pa.schema([(name, kinds[name]) for name in names]),
             numbers=numbers,
+            options=hints,
             exact=exact,
             short_decimals=short,
             undecided=undecided if fact.is_sample and fact.source.rules.since_0_3 else (),
@@ -207,6 +215,22 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
         )
 
     return [settled(fact) if fact.source.format == "csv" else fact for fact in facts]
+
+
+def _hints(files: Sequence[FileFacts], texts: Collection[str]) -> dict[str, Hint]:
+    """The hints for ``texts``, also for those that have a type in some of the files."""
+    hints: dict[str, Hint] = {}
+    for file in files:
+        for name, hint in file.options.items():
+            if name in texts and (name not in hints or hints[name].is_code):
+                hints[name] = hint
+    for file in files if files[0].source.rules.since_0_8 else ():
+        for name, types in zip(file.schema.names, file.fitting, strict=True):
+            if name in texts and types and types[0] not in (pa.string(), pa.bool_()):
+                example = f"{shown_name(file.source.name)} has {stands_for(types[0])} there"
+                remedy = f"{spell('--csv-types')} and {spell('--bad-rows')}"
+                hints.setdefault(name, Hint(remedy, f"{example}, unlike another file"))
+    return hints
 
 
 def _widened_floats(

@@ -12,7 +12,7 @@ from laminar.errors import InputError
 from laminar.io.dialects.categories import Categories
 from laminar.io.hive import Keys
 from laminar.io.memory_budget import out_of_memory
-from laminar.io.read.plan import TableScan
+from laminar.io.read.plan import CsvDialect, TableScan
 from laminar.io.read.sources import Ranges, SourceFile, reason
 from laminar.io.read.text.csv_hints import Hint
 from laminar.io.read.text.csv_types import Types
@@ -71,6 +71,7 @@ class FileFacts:
     categories: Categories = field(default_factory=dict)
     """The values of the dictionary columns whose common type depends on them."""
     date_orders: tuple[tuple[str, str], ...] = ()
+    dialect: CsvDialect | None = None
     undecided: tuple[str, ...] = ()
     """The CSV columns that are text only because no sampled value decides their type."""
     inspected_rows: int = 0

@@ -84,6 +84,22 @@ class TableScan:
 
 
 @dataclass(frozen=True, slots=True)
+class CsvDialect:
+    """What planning has found out about a CSV file, beyond its options."""
+
+    delimiter: str
+    skip_lines: int
+    quotes_all: bool = False
+    """Whether every field has quotes, so that ``""`` is null."""
+    quotes_lines: bool = False
+    """Whether the file has line breaks within quotes that cannot be the ends of rows."""
+    decimal_mark: str = ""
+    """See ``csv_marks``."""
+    empty_columns: tuple[str, ...] = ()
+    """Columns without a name that are left out, because the inspected rows have no value there."""
+
+
+@dataclass(frozen=True, slots=True)
 class Split:
     """A unit of work: some pieces of one file, in order."""
 
@@ -99,13 +115,16 @@ class Split:
     numbers: tuple[str, ...] = ()
     """The floats of a CSV file that may have any notation: see ``csv_types.ANY_NUMBER``."""
     date_orders: tuple[tuple[str, str], ...] = ()
-    """The inferred order of day and month in CSV columns: see ``csv_types.DATE_ORDERS``."""
+    """The inferred order of day and month in CSV columns: see ``csv_types.in_order``."""
+    dialect: CsvDialect | None = None
     scan: TableScan | None = None
     rules: Rules = Rules.CURRENT
     shadowed: tuple[str, ...] = ()
     """The ``constants`` that the file also stores."""
     undecided: tuple[str, ...] = ()
     """CSV columns that are text unless a value has a type: the samples had no such value."""
+    doubtful: tuple[str, ...] = ()
+    """The ``undecided`` columns that are known to look like numbers or dates."""
     rounded: tuple[tuple[tuple[str, ...], int], ...] = ()
     """The JSON fields whose rounding the plan has noted, each with its ``json_numbers.Loss``."""
     exact: tuple[str, ...] = ()

@@ -30,9 +30,11 @@ from laminar.io.read.parquet.row_groups import RowGroupReader, simple_rows
 from laminar.io.read.plan import FORMATS, Split
 from laminar.io.read.sources import local_path, reason
 from laminar.io.read.tables.scan import renamed_batch
+from laminar.io.read.text.csv_columns import ColumnTypes
+from laminar.io.read.text.csv_hints import looks_typed
 from laminar.io.read.text.csv_pieces import WHOLE
 from laminar.io.read.text.csv_reader import CsvReader
-from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, ColumnTypes, best
+from laminar.io.read.text.csv_types import ANY_NUMBER, best, in_order
 from laminar.io.read.text.json_blocks import is_divisible
 from laminar.io.read.text.json_reader import JsonReader
 from laminar.io.read.text.long_records import long_record_guard
@@ -71,7 +73,6 @@ class Reader:
         self._logical = logical
         self._columns = columns
         self._options = options
-        self._csv_types = ColumnTypes(options.csv)
         self._filter: RowFilter | None = None
         self._held = physical if options.where else selected(physical, columns)
         self._projection = set(self._held.names) if columns or options.select else None
@@ -284,13 +285,16 @@ class Reader:
         renames = split.scan.renames if split.scan else None
         exact = _exact_types(schema, split)
         opened = _opened(split, ahead)
-        reader = CsvReader(self._text_file(split, opened), self._options.csv, renames, exact)
+        file = self._text_file(split, opened)
+        reader = CsvReader(file, self._options.csv, split.dialect, renames, exact)
+        empty = split.dialect.empty_columns if split.dialect else ()
         for piece in split.pieces:
             if piece != split.pieces[0]:
                 opened.hold(ahead.take(split, piece))
             try:
-                for text in reader.batches(set(schema.names), piece):
-                    yield self._typed(text, schema, split)
+                for text in reader.batches({*schema.names, *empty}, piece):
+                    _check_undecided(text, reader.types, empty, split)
+                    yield self._typed(text, reader.types, schema, split)
             except InputError as error:
                 if piece == WHOLE or isinstance(error, ColumnTypeError):
                     raise
@@ -299,21 +303,22 @@ class Reader:
                 is_quoting = "a quoted field is not closed" in str(error)
                 raise ColumnTypeError(divided if is_quoting else str(error)) from error
 
-    def _typed(self, text: pa.RecordBatch, schema: pa.Schema, split: Split) -> pa.RecordBatch:
+    def _typed(
+        self, text: pa.RecordBatch, types: ColumnTypes, schema: pa.Schema, split: Split
+    ) -> pa.RecordBatch:
         """Convert text columns to their types; columns that the file lacks are null."""
         alike = text.schema.names == schema.names  # also when two columns have one name
-        kinds = {name: DATE_ORDERS[order] for name, order in split.date_orders}
-        kinds |= dict.fromkeys(split.numbers, ANY_NUMBER)
+        orders, numbers = dict(split.date_orders), set(split.numbers)
         columns = []
         for position, field in enumerate(schema):
             found = position if alike else text.schema.get_field_index(field.name)
             if found < 0:
                 columns.append(pa.nulls(text.num_rows, field.type))
                 continue
-            kind = kinds.get(field.name, field.type)
-            if field.name in split.undecided and is_text(kind):
-                self._check_text(field.name, text.column(found), split)
-            values = self._csv_types.typed(
+            kind = ANY_NUMBER if field.name in numbers else field.type
+            if field.name in orders:
+                kind = in_order(orders[field.name], kind)
+            values = types.typed(
                 field.name, text.column(found), kind, is_short=field.name in self._short_decimals
             )
             if values is None:
@@ -324,8 +329,21 @@ class Reader:
             columns.append(values)
         return pa.RecordBatch.from_arrays(columns, schema.names) if columns else text.select([])
 
-    def _check_text(self, name: str, text: Any, split: Split) -> None:
-        if best(ColumnTypes(self._options.csv, split.rules).fitting(name, text)) != pa.string():
+
+def _check_undecided(
+    text: pa.RecordBatch, types: ColumnTypes, empty: Sequence[str], split: Split
+) -> None:
+    """Raise if these rows show more about a column than the sample did."""
+    for name, values in zip(text.schema.names, text.columns, strict=True):
+        if name in empty:
+            is_new = types.fitting(name, values) is not None
+        elif name in split.undecided and is_text(values.type):
+            is_new = best(types.fitting(name, values)) != pa.string() or (
+                name not in split.doubtful and types.may_doubt(name) and looks_typed(values)
+            )
+        else:
+            continue
+        if is_new:
             raise ColumnTypeError(
                 f"{split.source}: the first rows do not show the type of column {name!r}, but "
                 "later ones do"

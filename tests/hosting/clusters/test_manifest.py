@@ -6,11 +6,10 @@ import re
 import shlex
 from base64 import b64decode
 
-import pyarrow as pa
 import pytest
 
 from laminar.cli.main import build_parser, main
-from laminar.io.read.text.csv_hints import options_for
+from laminar.io.read.text.csv_hints import ambiguous_points
 from laminar.support.option_names import spelling
 
 yaml = pytest.importorskip("yaml", reason="NOT TESTED: pip install pyyaml")
@@ -75,7 +74,6 @@ def test_credentials_in_arguments_are_only_in_a_secret(capsys):
 @spelling(as_flags=True)
 def test_a_suggested_option_is_quoted_for_the_shell():
     for name in ("plain", "it's $HOME", "a\\b", "'\""):
-        batch = pa.record_batch({name: ["1.5", "Infinity"]})
-        option = options_for(batch, [(pa.string(),)], "a.csv", [2, 3])[name].option
+        option = ambiguous_points(name).partition(" or ")[2]
         assert option.startswith("--csv-types '")  # a shell expands $ in double quotes
         assert shlex.split(option) == ["--csv-types", f"{name}=double"]

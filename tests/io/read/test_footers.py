@@ -68,8 +68,7 @@ def test_csv_types_are_inferred(tmp_path):
         ("x.csv", b"", "the file is empty and has no header"),
         ("x.csv", b"a,b\n1,2\n3\n", "line 3: expected 2 columns, found 1"),
         ("x.csv", "a,b\n1,é\n".encode("latin-1"), "line 2: not UTF-8 text (byte 0xe9)"),
-        ("x.csv", b"a;b\n1;2\n", "only column would be 'a;b': use `CsvOptions.delimiter`"),
-        ("x.csv", b"a\tb\n1\t2\n", "use `CsvOptions.delimiter` TAB"),
+        ("x.csv", b"1,2.5\n3,4.5\n", "line 1: this looks like a row, not a header"),
         ("x.csv.gz", b"not gzip at all", "not readable as CSV"),
     ],
 )

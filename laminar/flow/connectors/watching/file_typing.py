@@ -27,7 +27,7 @@ from laminar.io.read.letter_case import with_common_names
 from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import SourceFile
-from laminar.io.read.text.csv_types import DATE_ORDERS, type_named
+from laminar.io.read.text.csv_types import order_of, type_named
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.schema import selected, without
 
@@ -251,10 +251,9 @@ def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iter
 
 def _comparable(facts: FileFacts) -> FileFacts:
     """Without what would depend on the values that one file happens to have."""
-    orders = DATE_ORDERS.values()
     fitting = []
     for types in facts.fitting:
-        fitting.append(types and tuple(kind for kind in types if kind not in orders))
+        fitting.append(types and tuple(kind for kind in types if not order_of(kind)))
     if not facts.source.rules.since_0_4:
         facts = replace(facts, precision=replace(facts.precision, digits={}))
     return replace(facts, fitting=tuple(fitting))

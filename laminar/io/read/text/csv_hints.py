@@ -1,40 +1,46 @@
-"""Hints on which option would convert a CSV column that is inferred as text."""
+"""Finds the CSV columns that are text although they look like numbers or dates, and the remedy."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from itertools import chain, islice
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
-from laminar.io.location import shown_name
-from laminar.io.read.text.csv_types import ANY_NUMBER, DATE_ORDERS, Types, fitting
+from laminar.io.read.text.csv_columns import ColumnTypes
+from laminar.io.read.text.csv_reader import CsvReader
+from laminar.io.read.text.csv_spellings import NULL_MARKERS, SPACES
+from laminar.io.read.text.csv_types import Types, order_of
+from laminar.io.read.text.csv_values import TYPED_BYTES_MAX
 from laminar.support.option_names import spell, spell_select
 
-SAMPLE_ROWS: Final = 1_000
+SAMPLED_VALUES: Final = 64
 COLUMNS_MAX: Final = 8
 """The maximum number of columns that a note lists."""
 
-NULLS: Final = ("NA", "N/A", "n/a", "NULL", "null", "None", "NaN", "nan", "-", "?", "#N/A", "\\N")
-"""Common null markers."""
-
-_WITH_COMMA: Final = r"^-?(\d+|[1-9]\d{0,2}(\.\d{3})+)(,\d+)?$"
-_GROUPED: Final = r"^-?(\d+|[1-9]\d{0,2}(%s\d{3})+)(\.\d+)?$"
-_DATE_AND_TIME: Final = r"^\d\d?[-/.]\d\d?[-/.]\d{4} \d\d:\d\d:\d\d$"
-_EXAMPLES: Final = tuple(
-    map(re.compile, (f"^({'|'.join(map(re.escape, NULLS))})$", r"^ | $", r"[^-\d.]", r"\."))
+_CURRENCY: Final = r"(?:[A-Z]{0,2}[$¢-¥\u20a0-\u20cf]|(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD) ?)"
+_NUMBER: Final = r"(?:\d+(?:[.,'\u2019\s]\d{2,3})*(?:[.,]\d*)?|[.,]\d+)(?:[eE][-+]?\d+)?"
+_UNIT: Final = rf"(?:\s?[%‰°]\w?|\s?{_CURRENCY}|\s[^\W\d_][\w/.]{{0,7}}|[kKMG]i?B?|[kcm]?[gmsl]|h)"
+_SIGN: Final = r"[-+(<>~\u2212]?\s?"
+_DATE: Final = (
+    r"(?:\w{3,9},? )?(?:\d{1,4}[-/.]\s?\d\d?[-/.]\s?\d{1,4}|\d\d?/\d{4}|\d\d?\w{0,2}\.?[-/ ]"
+    r"[^\W\d]{3,9}\.?,?[-/ ](?:\d\d){1,2}|[A-Z][a-z]{2,8}\.? \d\d?\w{0,2},? \d{4}"
+    r"|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]{0,6}[- ]\d\d(?:\d\d)?)"
 )
-_TYPES: Final = {
-    "double": r"^[-+]?((0|[1-9]\d{0,14})(\.\d*)?|\.\d+)([eE][-+]?\d{1,2})?$",
-    "timestamp": r"^\d{4}-\d\d-\d\d([ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)$",
-    "timestamptz": r"^\d{4}-\d\d-\d\d[ T]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[-+][\d:]+)$",
-}
-"""Spellings that are converted on request only, because the text could not be restored."""
-_FLOAT_OR_INFINITE: Final = _TYPES["double"] + r"|(?i)^[-+]?(inf|infinity|nan)$"
+_TIME: Final = r"\d{1,3}:\d\d(?:[:.,]\d+)*[\w\s.+:/-]{0,32}"
+_LOOKS_TYPED: Final = re.compile(
+    rf"(?!\d+(\.\d+){{3}}$){_SIGN}{_CURRENCY}?\s?{_SIGN}{_NUMBER}{_UNIT}?[-)]?"
+    rf"|{_DATE}(?:[ T,]+{_TIME})?|{_TIME}"
+)
+_SORTS_AS_TEXT: Final = re.compile(r"\+?\d+|\d\d:\d\d(:\d\d(\.\d+)?)?")
+"""Values that have their natural order as text, if they have one length."""
+
+_TRIED_TYPES: Final = ("bigint", "decimal(38,0)", "double", "time", "date", "timestamp")
 
 
 class Hint(NamedTuple):
@@ -42,97 +48,100 @@ class Hint(NamedTuple):
 
     option: str
     example: str
+    is_code: bool = False
+    """Whether the values, such as postal codes, have their natural order as text."""
+    depends_on_mark: bool = False
+    """Whether the values are numbers with some decimal mark."""
 
 
-def options_for(
-    batch: pa.RecordBatch, types: Sequence[Types | None], file: str, lines: Iterable[int]
-) -> dict[str, Hint]:
-    """By column name, the options that would convert text columns to another type."""
-    found = []
-    for name, text, kinds in zip(batch.schema.names, batch.columns, types, strict=True):
-        if kinds and kinds[0] == pa.string():
-            start = _first_untyped(text)
-            if option := _option_for(name, text[start:], kinds):
-                row = start + _example_row(text[start:])
-                found.append((row, name, option, text[row].as_py()[:40]))
-    last_row = max((row for row, *_ in found), default=-1)
-    line_of_row = list(islice(lines, last_row + 1))
-    return {
-        name: Hint(option, f"{shown_name(file)}: line {line_of_row[row]:,} has {value!r}")
-        for row, name, option, value in found
-    }
+def looks_typed(text: Any) -> bool:
+    """Whether at least half of a sample of the values look like numbers, dates or times."""
+    values = _sample(text)
+    return bool(values) and 2 * sum(map(_looks_typed, values)) >= len(values)
 
 
-def _first_untyped(text: Any) -> int:
-    """Where the first sample starts that shows why the column is text."""
-    starts = range(0, len(text), SAMPLE_ROWS // 2)
-    return next((start for start in starts if not _has_type(text[start : start + SAMPLE_ROWS])), 0)
+def hint_for(name: str, text: Any, types: Types, reader: CsvReader) -> Hint:
+    """What converts a column that :func:`looks_typed`, or that had a type in earlier batches."""
+    by_order = f"{spell('--csv-date-order')} dmy or mdy"
+    if any(map(order_of, types)):
+        return Hint(by_order, _example(text, _sample(text)[0], reader))
+    present = list(filter(_is_present, text.unique().drop_null().to_pylist()))
+    if len({*map(len, present)}) == 1 and all(map(_SORTS_AS_TEXT.fullmatch, present)):
+        return Hint("", "", is_code=True)
+    odd = list(islice((value for value in present if not _looks_typed(value)), 2))
+    value = odd[0] if odd else _first_untyped(present, reader.types)
+    sample, example = pa.array([value, *_sample(text)]), _example(text, value, reader)
 
+    def converts(**changes: Any) -> bool:
+        return _has_type(sample, reader.types.with_options(**changes))
 
-def _example_row(text: Any) -> int:
-    """The first null marker, else the first value that is least like a plain number."""
-    compute: Any = pc
-    sample = text[:SAMPLE_ROWS].to_pylist()
-    for pattern in _EXAMPLES:
-        for row, value in enumerate(sample):
-            if value and pattern.search(value):
-                return row
-    return int(compute.indices_nonzero(text.is_valid())[0].as_py())
-
-
-def _option_for(name: str, text: Any, types: Types) -> str | None:
-    compute: Any = pc
-    if ANY_NUMBER in types:  # by the rules of an earlier release
-        return f"{spell('--csv-types')} {_for_shell(name)}=double"
-    values = text[:SAMPLE_ROWS].drop_null()
-    if not len(values):
-        return None
-
-    def all_match(pattern: str) -> bool:
-        return not compute.match_substring_regex(values, pattern).false_count
-
-    if any(kind in types for kind in DATE_ORDERS.values()) or all_match(_DATE_AND_TIME):
-        return f"{spell('--csv-date-order')} dmy or mdy"
-    marks = [mark for mark in ",' \u00a0\u202f" if compute.match_substring(values, mark).true_count]
-    options = [
-        f"{spell('--csv-thousands')} {quote(mark)}" for mark in marks if all_match(_GROUPED % mark)
+    if odd:
+        marker = f"{spell('--csv-null')} {quote(value[:40])}, or " if len(odd) == 1 else ""
+        return Hint(f"{marker}{spell('--csv-types')} and {spell('--bad-rows')}", example)
+    if converts(date_order="dmy") or converts(date_order="mdy"):
+        return Hint(by_order, example)
+    marks = [
+        f"{spell('--csv-thousands')} {quote(mark)}"
+        for mark in ", "
+        if mark in value and converts(thousands=mark, decimal_comma=False)
     ]
-    if "," in marks and all_match(_WITH_COMMA):
-        options.append(spell("--csv-decimal-comma"))
-    options += [
-        f"{spell('--csv-types')} {_for_shell(name)}={kind}"
-        for kind, form in _TYPES.items()
-        if all_match(form)
-    ]
-    if " " in marks and _has_type(compute.utf8_trim(values, " ")):
-        options.append(spell("--csv-trim"))
-    return " or ".join(options) or _option_for_exceptions(name, values)
+    if converts(decimal_comma=True, thousands=""):
+        marks.append(spell("--csv-decimal-comma"))
+    if marks:
+        return Hint(" or ".join(marks), example, depends_on_mark=True)
+    for kind in _TRIED_TYPES:
+        with suppress(pa.ArrowInvalid):
+            reader.types.with_options(types={name: kind}).declared(name, sample)
+            return Hint(_declaration(name, kind), example)
+    return Hint("an SQL expression, such as a cast without the unit", example)
 
 
-def _option_for_exceptions(name: str, values: Any) -> str | None:
-    """The remedy for a column that would have a type without some of its values."""
-    compute: Any = pc
-    for null in NULLS:
-        rest = values.filter(compute.not_equal(values, null))
-        if len(rest) < len(values) and _has_type(rest):
-            return f"{spell('--csv-null')} {quote(null)}"
-    if not compute.match_substring_regex(values, _FLOAT_OR_INFINITE).false_count:
-        return f"{spell('--csv-types')} {_for_shell(name)}=double"
-    others = values.filter(compute.invert(compute.match_substring_regex(values, r"^-?[\d.]+$")))
-    if 0 < 2 * len(others) < len(values):  # as with a total row, or #DIV/0!
-        return (
-            f"{spell('--csv-types')} and {spell('--bad-rows')}, or correct values like "
-            f"{others[0].as_py()[:40]!r}"
-        )
-    return None
+def hint_for_points(name: str, text: Any, reader: CsvReader) -> Hint:
+    """The hint for a column of numbers like ``1.234``, if the file does not show their meaning."""
+    values = _sample(text)
+    value = next((value for value in values if "." in value), values[0])
+    return Hint(ambiguous_points(name), _example(text, value, reader))
 
 
-def _for_shell(name: str) -> str:
-    return quote(name) if "'" in name else f"'{name}'"
+def ambiguous_points(name: str) -> str:
+    """The options for thousands separators, and for decimal points."""
+    return f"{spell('--csv-decimal-comma')} or {_declaration(name, 'double')}"
 
 
-def _has_type(text: Any) -> bool:
-    return (fitting(text) or (pa.string(),))[0] != pa.string()
+def _example(text: Any, value: str, reader: CsvReader) -> str:
+    return f"{reader.place_of(text.index(value).as_py())} has {value[:40]!r}"
+
+
+def _sample(text: Any) -> list[str]:
+    """Some values from all parts of a column, of which none is a null marker."""
+    values = text.drop_null()
+    step = len(values) // SAMPLED_VALUES + 1
+    sample = list(filter(_is_present, values[::step].to_pylist()))
+    return sample or list(filter(_is_present, values.unique()[:SAMPLED_VALUES].to_pylist()))
+
+
+def _is_present(value: str) -> bool:
+    return value.strip(SPACES) not in NULL_MARKERS
+
+
+def _looks_typed(value: str) -> bool:
+    return len(value) <= 2 * TYPED_BYTES_MAX and bool(_LOOKS_TYPED.fullmatch(value.strip(SPACES)))
+
+
+def _has_type(text: Any, types: ColumnTypes) -> bool:
+    return (types.fitting("", text) or (pa.string(),))[0] != pa.string()
+
+
+def _first_untyped(values: list[str], types: ColumnTypes) -> str:
+    """The value with which the start of the column loses its last type."""
+    text = pa.array(values)
+    ends = range(1, len(values))
+    return values[bisect_left(ends, True, key=lambda end: not _has_type(text[:end], types))]
+
+
+def _declaration(name: str, kind: str) -> str:
+    quoted = quote(name) if "'" in name else f"'{name}'"
+    return f"{spell('--csv-types')} {quoted}={quote(kind)}"
 
 
 def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, ...]:
@@ -141,7 +150,8 @@ def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, 
     ``schema`` is that of all files together.
     """
     columns: dict[str, list[str]] = {}
-    known = dict(chain.from_iterable(file_hints.items() for file_hints in found))
+    pairs = chain.from_iterable(file_hints.items() for file_hints in found)
+    known = {name: hint for name, hint in pairs if not hint.is_code}
     for name in schema.names:
         if name in known and schema.field(name).type == pa.string():
             columns.setdefault(known[name].option, []).append(name)

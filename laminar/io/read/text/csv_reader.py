@@ -5,7 +5,7 @@ Invariant: whether a record is accepted depends on that record alone, never on t
 
 from __future__ import annotations
 
-import re
+import shlex
 import sys
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
@@ -17,24 +17,37 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.csv as pacsv
 
-from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions
+from laminar.io.location import shown_name
+from laminar.io.read.plan import CsvDialect, Rules
+from laminar.io.read.text.csv_columns import ColumnTypes
+from laminar.io.read.text.csv_dialect import HEAD_BYTES, dialect_of, head_of
+from laminar.io.read.text.csv_layout import TITLE_LINES_MAX
 from laminar.io.read.text.csv_pieces import WHOLE, bytes_of, lines_before
 from laminar.io.read.text.csv_syntax import LINE_END, Syntax, count_lines
-from laminar.io.read.text.csv_types import ColumnTypes
-from laminar.io.read.text.records import EmptyFileError, Record, TextFile, bisect, encoding_fault
+from laminar.io.read.text.csv_types_migration import EarlierColumnTypes
+from laminar.io.read.text.records import (
+    EmptyFileError,
+    Record,
+    TextFile,
+    bisect,
+    encoding_fault,
+    encoding_hint,
+)
 from laminar.support.option_names import spell
-from laminar.support.paths import is_uri
 
 COLUMNS_MAX: Final = 100_000
-HEAD_BYTES: Final = 64 << 10
-TITLE_LINES_MAX: Final = 20
-"""How far the header is searched for below a title."""
 
-OTHER_DELIMITERS: Final = ";\t|"
 
-_SEPARATOR_LINE: Final = re.compile(rb"sep=([\t -~])[\r\n]+", re.IGNORECASE)
-_TABS: Final = re.compile(r"\.tsv(\.\w+)?$", re.IGNORECASE)
+def column_types(
+    options: CsvOptions,
+    rules: Rules,
+    exact: Mapping[str, pa.DataType] | None = None,
+    decimal_mark: str = "",
+) -> ColumnTypes:
+    """The conversions of these ``rules``."""
+    kind = ColumnTypes if rules.since_0_8 else EarlierColumnTypes
+    return kind(options, rules, exact, decimal_mark)
 
 
 class CsvReader:
@@ -44,23 +57,30 @@ class CsvReader:
         self,
         file: TextFile,
         options: CsvOptions,
+        dialect: CsvDialect | None = None,
         renames: Mapping[str, str] | None = None,
         exact: Mapping[str, pa.DataType] | None = None,
     ) -> None:
         self._file = self._whole = file
         self._options = options
-        self.types = ColumnTypes(options, file.rules, exact)
-        path = file.name.partition("?")[0] if is_uri(file.name) else file.name
-        self._delimiter = options.delimiter or ("\t" if _TABS.search(path) else ",")
-        self._dialect = partial(Syntax, self._delimiter, options, lenient=file.rules.legacy)
-        self._syntax = self._dialect(trim=bool(options.trim))
+        self._dialect = dialect = dialect or dialect_of(file, options, head_of(file, options))
+        self.types = column_types(options, file.rules, exact, dialect.decimal_mark)
+        self._syntax_with = partial(Syntax, dialect.delimiter, options, lenient=file.rules.legacy)
+        self._syntax = self._syntax_with(trim=bool(options.trim))
         self._nulls = list(options.nulls)
         if options.strict_nulls or not options.nulls:
             self._nulls.append("")
-        self._skip_lines = options.skip_lines
+        self._has_quoted_nulls = not options.strict_nulls and (
+            bool(options.nulls) or dialect.quotes_all or not file.rules.since_0_8
+        )
+        self._quoted_null = 2 * options.quote.encode() if dialect.quotes_all else b""
+        self._checks_quotes = file.rules.since_0_8 and not (dialect.quotes_lines or options.escape)
+        self._skip_lines = dialect.skip_lines
         self._block = Record(1, b"")
         self._rejected: set[int] = set()
         self.notes: tuple[str, ...] = ()
+        self.unnamed: list[str] = []
+        """The ``names`` of the columns that have none in the header."""
         names = list(options.names) or self._read_header()
         self.names = [renames.get(name, name) for name in names] if renames else names
 
@@ -77,11 +97,15 @@ class CsvReader:
         # Planning listed the bad rows by reading all columns.
         everything = len(set(names)) < len(names) or self._file.on_bad_row is not None
         parse = partial(self._parse, [] if everything else chosen)
-        for block in self._blocks_of(piece):
+        for block, line_count in self._blocks_of(piece):
             self._block, self._rejected = block, set()
             try:
                 batches = [parse(block.text)]
             except pa.ArrowInvalid:
+                batches = []
+            if not batches or len(batches[0]) < line_count:
+                self._check_quotes(block)
+            if not batches or self._may_have_empty_rows(batches[0], block.text):
                 records = list(filter(self._is_row, self._syntax.records(block)))
                 batches = list(bisect(records, parse, self._reject_value))
             if batches:
@@ -91,29 +115,61 @@ class CsvReader:
         """Raise unless a piece consists of whole records."""
         deque(self._blocks_of(piece), 0)
 
-    def lines(self) -> Iterator[int]:
-        """The line on which each row of the latest batch starts."""
-        for line, text in self._syntax.records(self._block):
-            if self._syntax.width(text) == len(self.names) and line not in self._rejected:
-                yield line
+    def place_of(self, row: int) -> str:
+        """The file and line of a row of the latest batch."""
+        lines = (
+            line
+            for line, text in self._syntax.records(self._block)
+            if self._syntax.width(text) == len(self.names)
+            and not (self._is_empty(text) or line in self._rejected)
+        )
+        line = self._file.lines_before() + next(islice(lines, row, None))
+        return f"{shown_name(self._file.name)}: line {line:,}"
+
+    def _check_quotes(self, block: Record) -> None:
+        """Not a bad row, because skipping it would lose the rows that it has swallowed."""
+        quote, syntax = self._options.quote, self._syntax
+        if not (self._checks_quotes and quote and quote.encode() in block.text):
+            return
+        if syntax.may_swallow_rows(block.text, len(self.names)):
+            for line, text in syntax.records(block):
+                if syntax.swallows_rows(text):
+                    raise self._file.error(
+                        line,
+                        f"a quoted field has lines that look like rows: {_quote_hint()}, and "
+                        f"{spell('--csv-escape')} {shlex.quote(quote)} reads them as one field",
+                    )
+
+    def _may_have_empty_rows(self, batch: pa.RecordBatch, text: bytes) -> bool:
+        if not self._file.rules.since_0_8:
+            return False
+        has_nulls = all(column.null_count for column in batch.columns)
+        syntax, width = self._syntax, len(self.names)
+        is_possible = has_nulls or "" not in self._nulls
+        return is_possible and syntax.may_have_empty(
+            syntax.standard(text), width, self._quoted_null
+        )
+
+    def _is_empty(self, record: bytes) -> bool:
+        if not self._file.rules.since_0_8:
+            return False
+        return not record.strip(b"\r\n") or self._syntax.is_empty(record, self._quoted_null)
 
     def _read_header(self) -> list[str]:
         options = self._options
         detect = options.trim is None and not self._file.rules.legacy
-        syntax = self._dialect(trim=detect or bool(options.trim))
+        syntax = self._syntax_with(trim=detect or bool(options.trim))
         file = replace(self._file, block_bytes=HEAD_BYTES, on_bad_row=None)
-        head = next((block for block in self._blocks(file, syntax) if block.text.strip()), None)
+        head = next((block for block, _ in self._blocks(file, syntax) if block.text.strip()), None)
         if head is None:
             raise EmptyFileError(f"{file.name}: the file is empty and has no header")
-        filled = (record for record in syntax.records(head) if record.text.strip())
-        header, *below = islice(filled, TITLE_LINES_MAX)
+        header = next(record for record in syntax.records(head) if record.text.strip())
         if fault := encoding_fault(header.text):
-            raise file.error(header.line, f"{fault}: {_encoding_hint()}")
+            raise file.error(header.line, f"{fault}: {encoding_hint()}")
         if syntax.width(header.text) > COLUMNS_MAX:
             raise file.error(header.line, f"the header has more than {COLUMNS_MAX:,} columns")
         fields = syntax.fields(header.text)
         names = [syntax.value(field) for field in fields]
-        self._check_header(header, names, below, syntax)
         self._skip_lines = header.line - 1 + count_lines(header.text)
         if detect and any(field != field.strip(b" ") for field in fields):
             padded = len(fields) > 1 and all(field.startswith(b" ") for field in fields[1:])
@@ -123,41 +179,15 @@ class CsvReader:
                 f"spaces around CSV {what} were removed ({spell('--no-csv-trim')} keeps them)",
             )
         unique = _numbered(names) if file.rules.since_0_3 else names
-        changes = [
-            f"{old!r} to {new!r}" for old, new in zip(names, unique, strict=True) if old != new
-        ]
+        renamed = list(zip(names, unique, strict=True))
+        self.unnamed = [new for old, new in renamed if not old]
+        changes = [f"{old!r} to {new!r}" for old, new in renamed if old not in (new, "")]
         if changes:
             listed = ", ".join(changes[:8]) + (", …" if len(changes) > 8 else "")
             self.notes += (f"repeated CSV column names are renamed: {listed}",)
         return unique
 
-    def _check_header(
-        self, header: Record, names: list[str], below: list[Record], syntax: Syntax
-    ) -> None:
-        """Refuse a first line that is a title, or that has another delimiter."""
-        error = partial(self._file.error, header.line)
-        if separator := _SEPARATOR_LINE.fullmatch(header.text):
-            mark = separator[1].decode()
-            raise error(
-                f"'sep={mark}' is not a header: use {spell('--csv-skip')} {header.line} "
-                f"{_option(mark)}"
-            )
-        if len(names) == 1 and self._options.delimiter is None:
-            for mark in OTHER_DELIMITERS:
-                if mark in names[0]:
-                    raise error(f"its only column would be {names[0][:200]!r}: use {_option(mark)}")
-        # Two names may be "id," with a trailing comma.
-        if any(names[1:]) or len(names) == 2 or self._file.rules.legacy:
-            return
-        # Below a single name, a wider row further down is a bad row rather than the header.
-        for record in below[:1] if len(names) == 1 else below:
-            if sum(map(bool, syntax.fields(record.text))) > 1:
-                raise error(
-                    f"this looks like a title: if the header is on line {record.line}, use "
-                    f"{spell('--csv-skip')} {record.line - 1}"
-                )
-
-    def _blocks_of(self, piece: int) -> Iterator[Record]:
+    def _blocks_of(self, piece: int) -> Iterator[tuple[Record, int]]:
         self._file = self._whole
         if piece == WHOLE:
             return self._blocks(self._file, self._syntax)
@@ -168,8 +198,11 @@ class CsvReader:
 
     def _blocks(
         self, file: TextFile, syntax: Syntax, part: range | None = None, *, has_header: bool = True
-    ) -> Iterator[Record]:
-        """Runs of valid records. After a quoting fault, reading continues on the next line."""
+    ) -> Iterator[tuple[Record, int]]:
+        """Runs of valid records, and their numbers of lines.
+
+        After a quoting fault, reading continues on the next line.
+        """
         held, line, ended, after_return = b"", 1, False, False
         skip_lines = self._skip_lines if has_header else 0
         left = sys.maxsize if part is None else len(part)
@@ -177,7 +210,7 @@ class CsvReader:
             if part is not None:
                 stream.seek(part.start)
             while not ended:
-                data = self._read(stream, min(left, file.read_size(len(held))))
+                data = file.read(stream, min(left, file.read_size(len(held))))
                 ended, left = not data, left - len(data)
                 if after_return and not held:  # the previous block ended within a CRLF
                     data = data.removeprefix(b"\n")
@@ -192,8 +225,8 @@ class CsvReader:
                     end = syntax.valid_end(held, start) if start else syntax.valid_bytes(held)
                     if end > start:
                         text = held[start:end]
-                        yield Record(line, text)
-                        start, line = end, line + count_lines(text)
+                        yield Record(line, text), (line_count := count_lines(text))
+                        start, line = end, line + line_count
                     bad = self._bad_line(file, syntax, Record(line, held), start, ended=ended)
                     if not bad:
                         break
@@ -227,12 +260,6 @@ class CsvReader:
         file.reject(Record(held.line, held.text[start : end.end()]), cause)
         return end.end() - start
 
-    def _read(self, stream: Any, size: int) -> bytes:
-        try:
-            return bytes(stream.read(size))
-        except UnicodeError as error:
-            raise InputError(f"{self._file.name}: {error}: {_encoding_hint()}") from error
-
     def _parse(self, columns: list[str], text: bytes) -> pa.RecordBatch:
         read_csv: Any = pacsv.read_csv
         text = self._syntax.standard(text)
@@ -243,10 +270,10 @@ class CsvReader:
                 use_threads=False, block_size=len(text) + 4, column_names=self.names
             ),
             parse_options=pacsv.ParseOptions(
-                delimiter=self._delimiter,
+                delimiter=self._dialect.delimiter,
                 quote_char=self._options.quote or False,
                 newlines_in_values=True,
-                ignore_empty_lines=len(self.names) != 1,  # with one column they are empty fields
+                ignore_empty_lines=len(self.names) != 1 or self._file.rules.since_0_8,
             ),
             convert_options=pacsv.ConvertOptions(
                 check_utf8=not text.isascii(),
@@ -254,7 +281,7 @@ class CsvReader:
                 column_types=dict.fromkeys(self.names, pa.string()),
                 null_values=self._nulls,
                 strings_can_be_null=True,
-                quoted_strings_can_be_null=not self._options.strict_nulls,
+                quoted_strings_can_be_null=self._has_quoted_nulls,
             ),
         )
         arrays = []
@@ -265,6 +292,8 @@ class CsvReader:
 
     def _is_row(self, record: Record) -> bool:
         """Whether a record has the header's width. Others are rejected, unless they are blank."""
+        if self._is_empty(record.text):
+            return False
         found, expected = self._syntax.width(record.text), len(self.names)
         if found != expected and record.text.strip(b" \t\r\n\x1a"):
             cause = f"expected {expected} columns, found {found}"
@@ -279,7 +308,7 @@ class CsvReader:
     def _reject_value(self, record: Record, cause: str) -> None:
         self._rejected.add(record.line)
         fault = encoding_fault(record.text)
-        self._file.reject(record, f"{fault}: {_encoding_hint()}" if fault else cause)
+        self._file.reject(record, f"{fault}: {encoding_hint()}" if fault else cause)
 
 
 def _numbered(names: list[str]) -> list[str]:
@@ -295,14 +324,6 @@ def _numbered(names: list[str]) -> list[str]:
             suffixes[name] = count(1)
             unique.append(name)
     return unique
-
-
-def _option(delimiter: str) -> str:
-    return f"{spell('--csv-delimiter')} " + ("TAB" if delimiter == "\t" else repr(delimiter))
-
-
-def _encoding_hint() -> str:
-    return f"specify the encoding, as with {spell('--csv-encoding', 'cp1252')}"
 
 
 def _quote_hint() -> str:

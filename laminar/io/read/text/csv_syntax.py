@@ -13,6 +13,7 @@ from typing import Final
 import numpy as np
 
 from laminar.io.input_options import CsvOptions
+from laminar.io.read.text.csv_layout import is_value
 from laminar.io.read.text.records import Record
 
 LINE_END: Final = re.compile(rb"\r\n?+|\n")
@@ -97,6 +98,45 @@ class Syntax:
         if self._quote not in record:
             return record.count(self._delimiter) + 1
         return sum(1 for _ in self._field.finditer(record))
+
+    def is_empty(self, record: bytes, null: bytes) -> bool:
+        """Whether a record has several fields, of which each is blank or ``null``."""
+        fields = record.rstrip(b"\r\n").split(self._delimiter)
+        return len(fields) > 1 and all(field.strip(b" ") in (b"", null) for field in fields)
+
+    def may_have_empty(self, text: bytes, width: int, null: bytes) -> bool:
+        """A fast test of :meth:`is_empty` on :meth:`standard` records of ``width`` fields."""
+        rows = {self._delimiter.join([field] * width) for field in (b"", null)}
+        starts = (end + row for end in (b"\n", b"\r") if end in text for row in rows)
+        return width > 1 and (text.startswith(tuple(rows)) or any(it in text for it in starts))
+
+    def swallows_rows(self, record: bytes) -> bool:
+        """Whether each line of a record would be a row, if its quotes were ordinary text.
+
+        A program that quotes fields would double a quote, and prose has spaces after its commas.
+        """
+        rows = [line.split(self._delimiter) for line in record.splitlines() if line]
+        if len(rows) < 2 or {*map(len, rows)} != {self.width(record)} or len(rows[0]) < 2:
+            return False
+        if 2 * self._quote in record or (self._delimiter + b" " in record and not self._trim):
+            return False
+        return all(
+            is_value(cell.decode(errors="replace")) or not cell
+            for first, *others in zip(*rows, strict=True)
+            if is_value(first.decode(errors="replace"))
+            for cell in others
+        )
+
+    def may_swallow_rows(self, text: bytes, width: int) -> bool:
+        """A fast test of :meth:`swallows_rows` on records of ``width`` fields."""
+        codes = np.frombuffer(text, np.uint8)
+        ends = np.flatnonzero(codes == ord("\n" if b"\n" in text else "\r"))
+        quotes = np.diff(np.searchsorted(np.flatnonzero(codes == self._quote[0]), ends), prepend=0)
+        bounds = [0, *ends.tolist()]
+        return any(
+            text.count(self._delimiter, bounds[line], bounds[line + 1]) == width - 1
+            for line in np.flatnonzero(quotes % 2).tolist()
+        )
 
     def fields(self, record: bytes) -> list[bytes]:
         """The fields of a valid record, with their quotes and padding."""

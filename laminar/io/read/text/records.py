@@ -91,6 +91,13 @@ class TextFile:
         arrow: Any = pa
         return arrow.input_stream(arrow.input_stream(self.raw(), None, MIB), self.compression)
 
+    def read(self, stream: Any, size: int) -> bytes:
+        """Read from the result of :meth:`open`."""
+        try:
+            return bytes(stream.read(size))
+        except UnicodeError as error:
+            raise InputError(f"{self.name}: {error}: {encoding_hint()}") from error
+
     def read_size(self, held_bytes: int) -> int:
         """How much to read after an incomplete record: doubles it, up to the limit."""
         if self.before_growing is not None:
@@ -146,3 +153,8 @@ def encoding_fault(text: bytes) -> str | None:
     except UnicodeDecodeError as error:
         return f"not UTF-8 text (byte 0x{text[error.start]:02x})"
     return None
+
+
+def encoding_hint() -> str:
+    """The remedy for a CSV file that is not in its stated encoding."""
+    return f"specify the encoding, as with {spell('--csv-encoding', 'cp1252')}"

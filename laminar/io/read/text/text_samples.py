@@ -7,9 +7,11 @@ The reader checks that number, so it cannot drop a row that the report does not 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import islice
 from typing import Final
 
 import pyarrow as pa
@@ -20,18 +22,20 @@ from laminar.io.input_options import CsvOptions
 from laminar.io.memory_budget import RECORD_BYTES_MIN
 from laminar.io.nested import FieldPath, is_text, leaves
 from laminar.io.read.file_facts import FileFacts, Piece, row_bytes_of
+from laminar.io.read.plan import CsvDialect
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import csv_pieces, json_blocks
-from laminar.io.read.text.csv_hints import Hint, options_for
-from laminar.io.read.text.csv_reader import CsvReader
-from laminar.io.read.text.csv_types import (
-    ANY_NUMBER,
-    DATE_ORDERS,
-    ColumnTypes,
-    Types,
-    candidates,
-    type_named,
+from laminar.io.read.text.csv_dialect import HEAD_BYTES, dialect_of, head_of
+from laminar.io.read.text.csv_hints import (
+    Hint,
+    ambiguous_points,
+    hint_for,
+    hint_for_points,
+    looks_typed,
 )
+from laminar.io.read.text.csv_marks import Marks, marks_of, may_have_other_marks
+from laminar.io.read.text.csv_reader import CsvReader
+from laminar.io.read.text.csv_types import Types, candidates, order_of, stands_for, type_named
 from laminar.io.read.text.json_fields import SPARSE_NOTE
 from laminar.io.read.text.json_reader import JsonReader, replace_types
 from laminar.io.read.text.json_types import nested_kinds
@@ -47,6 +51,8 @@ class _CsvScan:
     """What some rows of a CSV file show."""
 
     types: list[Types | None]
+    ambiguous: Collection[str] = ()
+    """See :attr:`.Marks.ambiguous`."""
     rows: int = 0
     size_bytes: int = 0
     hints: dict[str, Hint] = field(default_factory=dict)
@@ -56,9 +62,17 @@ class _CsvScan:
         """A single candidate stays, and the reader checks the values of a declared type."""
         return all(column_types and len(column_types) == 1 for column_types in self.types)
 
-    def add(self, batch: pa.RecordBatch, columns: ColumnTypes) -> None:
-        per_column = zip(batch.schema.names, batch.columns, self.types, strict=True)
-        self.types = [columns.fitting(*arguments) for arguments in per_column]
+    def add(self, batch: pa.RecordBatch, reader: CsvReader) -> None:
+        for position, (name, text) in enumerate(zip(reader.names, batch.columns, strict=True)):
+            before = self.types[position]
+            types = self.types[position] = reader.types.fitting(name, text, before)
+            if not (types and reader.types.may_doubt(name)) or (before and is_text(before[0])):
+                continue
+            if name in self.ambiguous:
+                self.types[position] = (pa.string(),)
+                self.hints[name] = hint_for_points(name, text, reader)
+            elif is_text(types[0]) and (before or looks_typed(text)):
+                self.hints[name] = hint_for(name, text, types, reader)
         self.rows, self.size_bytes = self.rows + len(batch), self.size_bytes + batch.nbytes
 
 
@@ -70,33 +84,82 @@ def inspect_csv(
     stored: Mapping[str, pa.DataType],
 ) -> FileFacts:
     """The columns of a CSV file, and the types that fit each, unless they are ``stored``."""
-    given = _exact_in_csv(file, options, stored)
-    reader = CsvReader(file, options, exact=given)
+    head = head_of(file, options)
+    dialect = dialect_of(file, options, head)
+    marks, is_stated = Marks(), options.decimal_comma or options.thousands or options.all_text
+    finds_marks = file.rules.since_0_8 and not is_stated
+    if finds_marks and may_have_other_marks(head, dialect.delimiter):
+        marks = _marks(replace(file, block_bytes=HEAD_BYTES), options, dialect, blocks=1)
+    inspect = partial(_inspect_csv, source, whole, options, stored, dialect)
+    if marks.is_open and marks.ambiguous:
+        return inspect(file, _marks(file, options, dialect, blocks=None))
+    facts = inspect(file, marks)
+    if finds_marks and marks.is_open and any(it.depends_on_mark for it in facts.options.values()):
+        in_all_rows = _marks(file, options, dialect, blocks=None)
+        if in_all_rows.decimal or in_all_rows.ambiguous:
+            return inspect(_unreported(file), in_all_rows)
+    return facts
+
+
+def _marks(file: TextFile, options: CsvOptions, dialect: CsvDialect, blocks: int | None) -> Marks:
+    texts = {name for name, kind in options.types.items() if is_text(type_named(kind))}
+    reader = CsvReader(_unreported(file), replace(options, types={}), dialect)
+    batches = islice(reader.batches(set(reader.names) - texts), blocks)
+    return marks_of(batches, dialect.delimiter)
+
+
+def _unreported(file: TextFile) -> TextFile:
+    """For a pass that must not list the bad rows a second time."""
+    return replace(file, on_bad_row=file.on_bad_row and (lambda *_: None))
+
+
+def _inspect_csv(
+    source: SourceFile,
+    whole: bool,
+    options: CsvOptions,
+    stored: Mapping[str, pa.DataType],
+    dialect: CsvDialect,
+    file: TextFile,
+    marks: Marks,
+) -> FileFacts:
+    dialect = replace(dialect, decimal_mark=marks.decimal)
+    given = _exact_in_csv(file, options, dialect, stored)
+    if ambiguous := marks.ambiguous.intersection(given):
+        raise InputError(
+            f"{file.name}: the points in column {min(ambiguous)!r} may separate thousands: use "
+            f"{ambiguous_points(min(ambiguous))}"
+        )
+    new_reader = partial(CsvReader, options=options, dialect=dialect, exact=given)
+    reader = new_reader(file)
     names, counted = reader.names, file.on_bad_row is not None
-    scan = _CsvScan([reader.types.fitting(name, pa.nulls(0, pa.string())) for name in names])
+    nothing = pa.nulls(0, pa.string())
+    scan = _CsvScan([reader.types.fitting(name, nothing) for name in names], marks.ambiguous)
     divided: tuple[Piece, ...] = ()
     if csv_pieces.is_divisible(file, options):
         divided = _pieces(source, csv_pieces.PIECE_BYTES, 1)
     for batch in reader.batches():
-        scan.add(batch, reader.types)
-        if not options.all_text:
-            scan.hints = scan.hints or options_for(batch, scan.types, file.name, reader.lines())
+        scan.add(batch, reader)
         if whole and divided:
-            if (types := _types_of_pieces(file, options, given, divided, scan)) is not None:
-                scan.types = types
+            if _scan_pieces(file, new_reader, divided, scan):
                 break
             divided = ()
         if scan.rows and not counted and (not whole or scan.is_final):
             break
-    schema = pa.schema(zip(names, map(_first_choice, scan.types), strict=True))
+    columns = list(zip(names, scan.types, strict=True))
+    if file.rules.since_0_8 and scan.rows:
+        empty = tuple(name for name, types in columns if name in reader.unnamed and not types)
+        columns = [(name, types) for name, types in columns if name not in empty]
+        dialect = replace(dialect, empty_columns=empty)
+    schema = pa.schema((name, stands_for((types or [pa.string()])[0])) for name, types in columns)
     one_piece = Piece(csv_pieces.WHOLE, scan.rows if counted else None, source.size_bytes)
     return FileFacts(
         source,
         schema,
         divided if divided and not counted else (one_piece,),
         scan.size_bytes / scan.rows if scan.rows else row_bytes_of(schema),
-        fitting=tuple(scan.types),
+        fitting=tuple(types for _, types in columns),
         options=scan.hints,
+        dialect=dialect,
         is_sample=not (whole or counted),
         notes=reader.notes,
         inspected_rows=scan.rows,
@@ -104,13 +167,8 @@ def inspect_csv(
     )
 
 
-def _first_choice(types: Types | None) -> pa.DataType:
-    kind = types[0] if types else pa.string()
-    return pa.float64() if kind == ANY_NUMBER else kind
-
-
 def _exact_in_csv(
-    file: TextFile, options: CsvOptions, stored: Mapping[str, pa.DataType]
+    file: TextFile, options: CsvOptions, dialect: CsvDialect, stored: Mapping[str, pa.DataType]
 ) -> dict[str, pa.DataType]:
     """Dates such as ``14/01/2026`` are left to inference, which needs all of them for the order."""
     given = {
@@ -118,46 +176,48 @@ def _exact_in_csv(
         for name, kind in stored.items()
         if exact.is_parsed(kind) and name not in options.types and not options.all_text
     }
-    if pa.date32() in given.values() and not options.date_order:
-        skipping = replace(file, on_bad_row=file.on_bad_row and (lambda *_: None))
-        reader = CsvReader(skipping, options)
-        if batch := next(reader.batches(), None):
-            for name in [column for column in reader.names if given.get(column) == pa.date32()]:
+    moments = [name for name, kind in given.items() if kind == pa.date32()]
+    if file.rules.since_0_8:
+        moments += [name for name, kind in given.items() if pa.types.is_timestamp(kind)]
+    if moments and not options.date_order:
+        reader = CsvReader(_unreported(file), options, dialect)
+        if batch := next(reader.batches(moments), None):
+            for name in set(moments).intersection(reader.names):
                 types = reader.types.fitting(name, batch[name]) or ()
-                has_order = any(order in types for order in DATE_ORDERS.values())
-                if has_order and pa.date32() not in types:
+                if any(map(order_of, types)) and is_text(types[0]):
                     del given[name]
     return given
 
 
-def _types_of_pieces(
+def _scan_pieces(
     file: TextFile,
-    options: CsvOptions,
-    given: Mapping[str, pa.DataType],
+    new_reader: Callable[[TextFile], CsvReader],
     pieces: Sequence[Piece],
     sample: _CsvScan,
-) -> list[Types | None] | None:
-    """Scan in parallel. None after any fault, which only a scan from the start can place."""
+) -> bool:
+    """Extend ``sample`` in parallel. False after a fault, which only a whole scan can place."""
     file = replace(file, before_growing=None, record_bytes_max=RECORD_BYTES_MIN)
 
-    def scanned(piece: Piece) -> list[Types | None]:
-        reader, scan = CsvReader(file, options, exact=given), _CsvScan(sample.types)
+    def scanned(piece: Piece) -> _CsvScan:
+        reader, scan = new_reader(file), _CsvScan(list(sample.types), sample.ambiguous)
         if scan.is_final:
             reader.check(piece.index)
         else:
             for batch in reader.batches(piece=piece.index):
-                scan.add(batch, reader.types)
-        return scan.types
+                scan.add(batch, reader)
+        return scan
 
     with ThreadPoolExecutor(min(SCAN_THREADS_MAX, os.cpu_count() or 1)) as threads:
         try:
             found = list(threads.map(scanned, pieces))
         except InputError:
-            return None
+            return False
     columns: list[tuple[str, Types | None]] = []
-    for piece_types in found:  # by position, as names may repeat
-        columns += [(str(position), types) for position, types in enumerate(piece_types)]
-    return list(candidates(columns).values())
+    for scan in found:  # by position, as names may repeat
+        columns += [(str(position), types) for position, types in enumerate(scan.types)]
+        sample.hints = scan.hints | sample.hints
+    sample.types = list(candidates(columns).values())
+    return True
 
 
 def inspect_json(

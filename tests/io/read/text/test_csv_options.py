@@ -43,25 +43,17 @@ def test_compressed_tsv_without_a_header_is_read(tmp_path):
     assert len(read(tmp_path, **csv(names=("id", "b", "c")))[0]) == 4
 
 
-def test_lines_above_the_header_require_csv_skip(tmp_path):
+def test_lines_above_the_header_are_skipped(tmp_path):
     (tmp_path / "x.csv").write_text("sep=,\nSales, of May\nid,name\n1,a\n")
     assert rows_of(read(tmp_path / "x.csv", **csv(skip_lines=2))[0]) == [(1, "a")]
-    with pytest.raises(
-        InputError,
-        match=r"'sep=,' is not a header: use `CsvOptions.skip_lines` 1 `CsvOptions.delimiter`",
-    ):
-        read(tmp_path / "x.csv")
-    (tmp_path / "x.csv").write_text("Sales of May\n\nid,name\n1,a\n")
-    with pytest.raises(
-        InputError, match=r"line 1: this looks like a title.*`CsvOptions.skip_lines` 2"
-    ):
-        read(tmp_path / "x.csv")
+    (tmp_path / "x.csv").write_text("sep=:\nSales of May\n\nid:name\n1:a\n")
+    assert rows_of(read(tmp_path / "x.csv")[0]) == [(1, "a")]
 
 
 def test_a_column_left_as_text_gets_a_note_with_the_conversion_option(tmp_path):
     (tmp_path / "a.csv").write_text(
         "id,price,tax,rate,size,zip,name,day\n"
-        '1,"1.234,56","0,5",7,NA,01067,a,14.01.2026\n2,"3,1",,1.5,3,10115,NA,15.01.2026\n'
+        '1,"1.234,56","0,5",7,?,01067,a,14.01.2026\n2,"3,1",,1.5,3,10115,NA,15.01.2026\n'
     )
     _, plan = read(tmp_path)
     line = f"{tmp_path}/a.csv: line"
@@ -70,10 +62,13 @@ def test_a_column_left_as_text_gets_a_note_with_the_conversion_option(tmp_path):
             "'price', 'tax' stayed text: convert with `CsvOptions.decimal_comma` "
             f"({line} 2 has '1.234,56')"
         ),
-        f"'size' stayed text: convert with `CsvOptions.nulls` NA ({line} 2 has 'NA')",
+        (
+            "'size' stayed text: convert with `CsvOptions.nulls` '?', or `CsvOptions.types` and "
+            f"`bad_rows` ({line} 2 has '?')"
+        ),
     )
     others = ("id", "price", "tax", "size", "zip", "name", "day")
-    table, plan = read(tmp_path, select=others, **csv(decimal_comma=True, nulls=("NA",)))
+    table, plan = read(tmp_path, select=others, **csv(decimal_comma=True, nulls=("?",)))
     assert " ".join(map(str, table.schema.types)) == (
         "int64 double double int64 string string date32[day]"
     )
@@ -82,9 +77,9 @@ def test_a_column_left_as_text_gets_a_note_with_the_conversion_option(tmp_path):
 
 
 def test_the_line_in_a_note_counts_blank_multiline_and_bad_rows(tmp_path):
-    (tmp_path / "a.csv").write_bytes(b'id,t,n\n1,"a\nb",5\n\n2,short\n3,\xff,6\n4,c,\n5,d,NA\n')
+    (tmp_path / "a.csv").write_bytes(b'id,t,n\n1,"a\nb",5\n\n2,short\n3,\xff,6\n4,c,\n5,d,?\n')
     _, plan = read(tmp_path / "a.csv", bad_rows=str(tmp_path / "bad.jsonl"))
-    assert "a.csv: line 8 has 'NA'" in "".join(plan.notes)
+    assert "a.csv: line 8 has '?'" in "".join(plan.notes)
 
 
 def test_csv_numbers_merge_with_float_columns_only_without_loss(tmp_path):
@@ -117,7 +112,7 @@ def test_explicit_types_override_inference(tmp_path):
     assert table.schema.types == kinds
     assert table["id"].to_pylist() == [7, 8]
     assert table["at"][0].as_py() == datetime.datetime(2024, 1, 1, 10, 0, 0, 500_000)  # noqa: DTZ001
-    assert table["code"].to_pylist() == ["1", ""]
+    assert table["code"].to_pylist() == ["1", None]
     only, _ = read(path, **csv(all_text=True, types={"code": "int"}))
     assert only.schema.types == [pa.string(), pa.int32(), pa.string(), pa.string()]
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from laminar.errors import InputError
 from laminar.io.input_options import CsvOptions
-from laminar.io.read.plan import Rules
+from laminar.io.read.plan import CsvDialect, Rules
 from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.records import TextFile
 
@@ -15,11 +15,11 @@ fields = st.text(st.sampled_from('ab,"\n\r 0ü'), max_size=12)
 
 
 def rows_of(path, block_bytes, **options):
-    return [
-        [value or "" for value in row.values()]
-        for batch in CsvReader(TextFile(str(path), block_bytes, **options), CsvOptions()).batches()
-        for row in batch.to_pylist()
-    ]
+    """With the dialect stated, so that nothing is ambiguous."""
+    file = TextFile(str(path), block_bytes, **options)
+    reader = CsvReader(file, CsvOptions(escape='"'), CsvDialect(",", 0))
+    rows = (row for batch in reader.batches() for row in batch.to_pylist())
+    return [[value or "" for value in row.values()] for row in rows]
 
 
 @pytest.mark.slow
@@ -40,12 +40,15 @@ def test_records_written_by_python_round_trip(tmp_path_factory, rows, quoting, b
     writer.writerows(rows)
     path = tmp_path_factory.getbasetemp() / "x.csv"
     path.write_bytes(text.getvalue().encode())
-    assert rows_of(path, block_bytes) == rows
+    bare = [row for row in rows if quoting == csv.QUOTE_MINIMAL and len(row) > 1 and not any(row)]
+    assert rows_of(path, block_bytes) == [row for row in rows if row not in bare]
 
 
-def test_empty_lines_are_values_of_the_only_column(tmp_path):
+def test_empty_lines_are_no_rows(tmp_path):
     (tmp_path / "one.csv").write_text('a\n1\n\n""\n2\n')
-    assert rows_of(tmp_path / "one.csv", 100) == [["1"], [""], [""], ["2"]]
+    assert rows_of(tmp_path / "one.csv", 100) == [["1"], [""], ["2"]]
+    earlier = rows_of(tmp_path / "one.csv", 100, rules=Rules.RELEASE_0_4)
+    assert earlier == [["1"], [""], [""], ["2"]]
     (tmp_path / "two.csv").write_text("\ufeffa,b\n1,2\n\n3,4\n")
     assert rows_of(tmp_path / "two.csv", 100) == [["1", "2"], ["3", "4"]]
 
@@ -67,7 +70,10 @@ def test_malformed_text_is_refused_like_python_at_any_block_size(tmp_path_factor
     rows, bad = outcome(size)
     assert (rows, bad) == outcome(1000)
     try:
-        expected = list(filter(None, csv.reader(io.StringIO(text, newline=""), strict=True)))
+        lines, expected = io.StringIO(text, newline="").readlines(), []
+        for row in (reader := csv.reader(lines, strict=True)):
+            if any(row) or '"' in lines[reader.line_num - 1]:
+                expected.append(row)
     except csv.Error:
         assert bad
     else:

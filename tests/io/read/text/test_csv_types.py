@@ -8,10 +8,42 @@ from hypothesis import strategies as st
 
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.plan import Rules
-from laminar.io.read.text.csv_types import ANY_NUMBER, ColumnTypes, fitting, settle, typed
+from laminar.io.read.text.csv_columns import ColumnTypes
+from laminar.io.read.text.csv_reader import column_types
+from laminar.io.read.text.csv_types import ANY_NUMBER, LONG_NUMBER, settle
 
 INTEGER, FLOAT, DATE, TIME = pa.int64(), pa.float64(), pa.date32(), pa.timestamp("ms")
 TEXT = pa.string()
+
+
+def fitting(text, rules=Rules.CURRENT):
+    return column_types(CsvOptions(), rules).fitting("x", text)
+
+
+def typed(text, kind, rules=Rules.CURRENT):
+    return column_types(CsvOptions(), rules).typed("x", text, kind)
+
+
+CHANGED_IN_0_8 = [
+    (["+1"], INTEGER),
+    ([" 1"], INTEGER),
+    (["1 "], INTEGER),
+    (["9", "NA", "\\N", "NULL"], INTEGER),
+    (["nan"], ANY_NUMBER),
+    (["inf"], ANY_NUMBER),
+    (["0.10000000000000000001"], LONG_NUMBER),
+    (["2024-2-9"], DATE),
+    (["9 Feb 2024"], DATE),
+    (["2024-02-29 10:00"], TIME),
+    (["2024-02-29T10:00:00+01:00"], pa.timestamp("ms", "UTC")),
+    (["2024-02-29 10:00:00.5"], TIME),
+]
+
+
+@pytest.mark.parametrize(("values", "kind"), CHANGED_IN_0_8)
+def test_stored_jobs_keep_text_where_new_jobs_have_a_type(values, kind):
+    assert fitting(pa.array(values))[0] == kind
+    assert fitting(pa.array(values), Rules.RELEASE_0_4)[0] == TEXT
 
 
 @pytest.mark.parametrize(
@@ -23,20 +55,14 @@ TEXT = pa.string()
         (["12345678901234567890"], TEXT),
         (["1", "00123"], TEXT),
         (["-0"], ANY_NUMBER),
-        (["+1"], TEXT),
-        ([" 1"], TEXT),
-        (["1 "], TEXT),
         (["0x1F"], TEXT),
         (["1_000"], TEXT),
         (["1.5", "7.0", "-0.0", "0.30000000000000004", None], FLOAT),
         (["1.5", "7"], ANY_NUMBER),
         (["1E5"], TEXT),
         (["1e5"], ANY_NUMBER),
-        (["nan"], TEXT),
-        (["inf"], TEXT),
         (["0.1", "0.10"], ANY_NUMBER),
         (["0.04", "0.10", "-7.00"], pa.decimal128(18, 2)),
-        (["0.10000000000000000001"], TEXT),
         (["true", "false"], pa.bool_()),
         (["True", None, "False"], pa.bool_()),
         (["True", "false"], pa.bool_()),
@@ -44,7 +70,6 @@ TEXT = pa.string()
         (["t"], TEXT),
         (["2024-02-29"], DATE),
         (["2023-02-29"], TEXT),
-        (["2024-2-9"], TEXT),
         (["0000-01-01"], TEXT),
         (["0000-01-01 00:00:00"], TEXT),
         (["29.02.2024"], DATE),
@@ -52,19 +77,20 @@ TEXT = pa.string()
         (["29.02.2024", "2024-02-29"], DATE),
         (["02/29/2024"], TEXT),
         (["2024-02-29 10:00:00"], TIME),
-        (["2024-02-29 10:00"], TEXT),
         (["2024-02-29T10:00:00"], TIME),
         (["2024-02-29T10:00:00", "2024-02-29 10:00:00"], TIME),
         (["2024-02-29T10:00:00Z"], pa.timestamp("ms", "UTC")),
-        (["2024-02-29T10:00:00+01:00"], TEXT),
         (["2024-02-29 10:00:00.500", "2024-02-29 10:00:00.000"], TIME),
-        (["2024-02-29 10:00:00.5"], TEXT),
         (["2024-02-29 10:00:00.123456"], pa.timestamp("us")),
-        (["NA", None], TEXT),
+        (["NA", "a"], TEXT),
+        (["+4930123456"], TEXT),
+        (["Nan"], TEXT),
+        (["2024-02-29 10:00:00", "2024-02-29 10:00:00Z"], TEXT),
     ],
 )
 def test_only_a_lossless_type_is_inferred(values, kind):
-    assert fitting(pa.array(values, TEXT))[0] == kind
+    for rules in (Rules.RELEASE_0_4, Rules.CURRENT):
+        assert fitting(pa.array(values, TEXT), rules)[0] == kind
 
 
 numbers = st.from_regex(
@@ -144,7 +170,7 @@ def printed(value):
 def test_typed_values_round_trip_to_their_text(values):
     column = pa.array(values, TEXT)
     for kind in fitting(column, rules=Rules.RELEASE_0_1) or ():  # later rules normalize
-        kept = typed(column, kind).to_pylist()
+        kept = typed(column, kind, Rules.RELEASE_0_4).to_pylist()
         if kind == TEXT:
             assert kept == [value or "" for value in values]
         elif kind == ANY_NUMBER:

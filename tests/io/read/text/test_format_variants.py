@@ -61,6 +61,9 @@ def load(tmp_path):
         CLEAN.replace("\n", "\r"),
         "\n" + CLEAN + "\x1a",
         CLEAN.rstrip(),
+        "Invoices,,,,\n,,,,\n" + CLEAN,
+        "Invoices,2031,,,\n" + CLEAN,
+        CLEAN.replace("\n", ",,\n") + ",,,,,,\n",
     ],
 )
 def test_csv_variant_gives_the_canonical_rows(load, text):
@@ -99,8 +102,15 @@ def test_exponents_are_floats_unless_they_may_be_identifiers(load):
             {"thousands": ","},
             5120,
         ),
-        (" 5", "`CsvOptions.trim`", {"trim": True}, 5),
-        ("+5", "`CsvOptions.types` 'id'=double", {"types": {"id": "double"}}, 5.0),
+        ("1/14/26", "`CsvOptions.date_order`", {"date_order": "mdy"}, datetime.date(2026, 1, 14)),
+        ("5 120", "`CsvOptions.thousands` ' '", {"thousands": " "}, 5120),
+        ("(5)", "`CsvOptions.types` 'id'=bigint", {"types": {"id": "bigint"}}, -5),
+        (
+            "9:05 PM",
+            "`CsvOptions.types` 'id'=time",
+            {"types": {"id": "time"}},
+            datetime.time(21, 5),
+        ),
     ],
 )
 def test_ambiguous_value_stays_text_and_the_noted_option_works(
@@ -142,8 +152,18 @@ def test_unselected_json_column_may_mix_types(load):
 @pytest.mark.parametrize(
     ("extension", "text", "message"),
     [
-        ("csv", "Invoices,,,,\n,,,,\n" + CLEAN, "line 1: .*title.*`CsvOptions.skip_lines` 2"),
-        ("csv", "Invoices,2031,,,\n" + CLEAN, "no column 'id'.*`CsvOptions.skip_lines`"),
+        (
+            "csv",
+            "id\nOslo, Norway\nBern, Switzerland\n",
+            "line 1: .*title.*`CsvOptions.skip_lines` 1",
+        ),
+        (
+            "csv",
+            "id;city, country\nx;Oslo, Norway\n",
+            "line 1: .*',' or ';'.*`CsvOptions.delimiter`",
+        ),
+        ("csv", CLEAN.partition("\n")[2], "line 1: .*not a header.*`CsvOptions.names`"),
+        ("csv", 'id,t\n1,"a\n2,b\n3,c"\n', "line 2: .*look like rows.*`CsvOptions.quote`"),
         (
             "csv",
             'id,t\n1,"a\nb"\n2,"c\n3,d\n',
@@ -177,13 +197,11 @@ def test_nesting_above_the_limit_is_refused(load, form):
 
 
 def test_value_that_prevents_a_numeric_type_is_noted(load):
-    assert "values like 'Total'" in load("csv", CLEAN + "Total,,,5123.65,\n")[1].notes[0]
+    assert "line 4 has 'Total'" in load("csv", CLEAN + "Total,,,5123.65,\n")[1].notes[0]
 
 
-def test_infinities_are_floats_with_the_noted_option(load):
-    text = "id\n1.5\ninf\n-Infinity\n"
-    assert "`CsvOptions.types` 'id'=double" in load("csv", text)[1].notes[0]
-    table, _ = load("csv", text, **csv(types={"id": "double"}))
+def test_infinities_are_floats(load):
+    table, _ = load("csv", "id\n1.5\ninf\n-Infinity\n")
     assert table["id"].to_pylist() == [1.5, math.inf, -math.inf]
 
 

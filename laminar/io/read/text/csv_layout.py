@@ -1,0 +1,203 @@
+"""Finds the delimiter and the header of a CSV file from its first lines. No I/O.
+
+Invariant: a line is left out only if it cannot be a row. Where two readings are equally likely, the
+file is refused.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+from laminar.io.input_options import CsvOptions
+from laminar.support.option_names import spell
+
+DELIMITERS: Final = ",\t;|"
+TITLE_LINES_MAX: Final = 20
+"""How far the header is searched for below a title."""
+
+SAMPLED_ROWS: Final = 50
+
+_LINE: Final = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
+_SEPARATOR_LINE: Final = re.compile(r'("?)sep=([\t -~])\1[,;\t]*[\r\n]*', re.IGNORECASE)
+_VALUE: Final = re.compile(
+    r" *(?:(?P<year>(19|20)\d\d)|(?P<date>\d{1,4}[-/.]\w{1,3}[-/.]\d{2,4}([ T]\d.*)?)"
+    r"|(?P<number>[-+]?\d+([.,]\d{3})*([.,]\d+)?([eE][-+]\d+)?)) *"
+)
+
+
+class LayoutError(ValueError):
+    """The first lines have no single reading. The arguments are a line and the cause."""
+
+
+class Layout(NamedTuple):
+    """The result of :func:`layout_of`."""
+
+    delimiter: str
+    skip_lines: int
+    """The lines above the header, or above the first row of a file without one."""
+
+
+class _Row(NamedTuple):
+    line: int
+    cells: list[str]
+
+    @property
+    def filled(self) -> int:
+        return sum(bool(cell.strip()) for cell in self.cells)
+
+    @property
+    def extent(self) -> int:
+        """The number of cells up to the last one that has a value."""
+        return next((at for at in range(len(self.cells), 0, -1) if self.cells[at - 1].strip()), 0)
+
+
+def layout_of(head: str, options: CsvOptions, usual: str, *, is_whole: bool) -> Layout:
+    """``usual`` is the delimiter that the file's name implies. Raises :class:`LayoutError`."""
+    lines = _LINE.findall(head)
+    skipped, given = options.skip_lines, options.delimiter
+    if len(lines) > skipped + 1 and not is_whole:
+        lines.pop()
+    if separator := _SEPARATOR_LINE.fullmatch("".join(lines[skipped : skipped + 1])):
+        skipped, given = skipped + 1, given or separator[2]
+    start = "".join(lines[skipped : skipped + TITLE_LINES_MAX])
+    tables = {
+        mark: list(islice(_rows(lines, skipped, mark, options), SAMPLED_ROWS))
+        for mark in given or DELIMITERS
+        if mark in (given, usual) or (mark in start and mark not in options.quote + options.escape)
+    }
+    if not (options.names or options.skip_lines):
+        for mark, rows in tables.items():
+            tables[mark] = rows[_title_rows(rows, is_expected=mark == (given or usual)) :]
+    delimiter = given or _delimiter(tables, usual, options)
+    rows = tables[delimiter]
+    if not rows or options.names:
+        return Layout(delimiter, skipped)
+    if _is_data(rows[0], rows[1:]):
+        raise LayoutError(
+            rows[0].line,
+            f"this looks like a row, not a header: name the columns with {spell('--csv-names')}, "
+            f"and add {spell('--csv-skip')} {rows[0].line} if it is the header",
+        )
+    wider = [delimiter.join(row.cells) for row in rows if len(row.cells) > len(rows[0].cells) == 1]
+    if wider and delimiter == "," and not given and all(map(is_value, wider)):
+        return Layout(";", rows[0].line - 1)  # one column of numbers with decimal commas
+    if wider and rows[1].filled > 1:
+        raise LayoutError(
+            rows[0].line,
+            f"this may be a title: if the header is on line {rows[1].line}, use "
+            f"{spell('--csv-skip')} {rows[1].line - 1}; if the file has one column, use "
+            f"{spell('--csv-delimiter')} with a character that it lacks",
+        )
+    return Layout(delimiter, rows[0].line - 1)
+
+
+def is_value(cell: str) -> bool:
+    """Whether a cell is plainly a number or a date."""
+    return _VALUE.fullmatch(cell) is not None
+
+
+def _rows(lines: Sequence[str], skipped: int, mark: str, options: CsvOptions) -> Iterator[_Row]:
+    """The rows that are not empty. One with broken quotes has no cells."""
+    reader = csv.reader(
+        lines[skipped:],
+        delimiter=mark,
+        quotechar=options.quote or None,
+        quoting=csv.QUOTE_MINIMAL if options.quote else csv.QUOTE_NONE,
+        escapechar=options.escape.replace(options.quote, "") or None,
+        skipinitialspace=mark != " ",
+    )
+    while (line := skipped + reader.line_num + 1) <= len(lines):
+        try:
+            row = _Row(line, next(reader))
+        except csv.Error:  # the reader of the file names the fault
+            yield _Row(line, [])
+        else:
+            if row.filled:
+                yield row
+
+
+def _usual_width(rows: Sequence[_Row]) -> int:
+    widths = Counter(len(row.cells) for row in rows)
+    return max(widths, key=lambda width: (widths[width], width), default=0)
+
+
+def _title_rows(rows: Sequence[_Row], *, is_expected: bool) -> int:
+    """The number of rows above the header. They are narrower, or end with empty cells."""
+    width = _usual_width(rows)
+    extent = max((row.extent for row in rows if len(row.cells) == width), default=0)
+    starts = enumerate(rows[:TITLE_LINES_MAX])
+    count = next((at for at, row in starts if (len(row.cells), row.extent) == (width, extent)), 0)
+    if not count:
+        return 0
+    titles, header, below = rows[:count], rows[count], rows[count + 1 :]
+    if any(_kind(cell) == "number" for cell in header.cells) or _is_data(header, below):
+        return 0
+    if any(title.filled >= extent for title in titles):
+        return 0
+    names_values = any(kinds and not _kind(cell) for cell, kinds in _columns(header, below))
+    if names_values and all(title.filled <= header.filled for title in titles):
+        return count
+    # Among rows of words, only the shape tells a title from a header with too few names.
+    is_apart = header.line > titles[-1].line + 1 or 2 < len(titles[-1].cells) == width
+    is_table = is_expected and extent > 2
+    return count if all(title.filled == 1 for title in titles) and (is_apart or is_table) else 0
+
+
+def _delimiter(tables: dict[str, list[_Row]], usual: str, options: CsvOptions) -> str:
+    """The one that divides the first row, gives the most even rows, and cuts the fewest values."""
+
+    def rank(mark: str) -> tuple[bool, float]:
+        first, *_ = rows = tables[mark]
+        even = [row for row in rows if len(row.cells) == len(first.cells)]
+        cells = [cell for row in even[not options.names :] for cell in row.cells]
+        values = sum(map(is_value, cells)) / max(1, len(cells))
+        return len(first.cells) == _usual_width(rows), len(even) / len(rows) + values
+
+    dividing = [mark for mark, rows in tables.items() if rows and len(rows[0].cells) > 1]
+    if options.names:
+        dividing = [mark for mark in dividing if _usual_width(tables[mark]) == len(options.names)]
+    if not dividing:
+        return usual
+    first, *others = sorted(dividing, key=rank, reverse=True) if dividing[1:] else dividing
+    if others and rank(others[0]) == rank(first) and len(tables[first]) > 1:
+        raise LayoutError(
+            tables[first][0].line,
+            f"the delimiter may be {first!r} or {others[0]!r}: set {spell('--csv-delimiter')}",
+        )
+    return first
+
+
+def _kind(cell: str) -> str | None:
+    match = _VALUE.fullmatch(cell)
+    return match and match.lastgroup
+
+
+def _columns(first: _Row, below: Sequence[_Row]) -> Iterator[tuple[str, set[str | None]]]:
+    """Each cell of ``first``, and the kinds of the cells below it if most of those are values."""
+    rows = [row.cells for row in below if len(row.cells) == len(first.cells)]
+    for cell, *others in zip(first.cells, *rows, strict=True):
+        kinds = [_kind(other) for other in others if other.strip()]
+        yield cell, set(kinds) if 2 * kinds.count(None) < len(kinds) else set()
+
+
+def _is_data(first: _Row, below: Sequence[_Row]) -> bool:
+    """Whether a row has a number above each column of numbers, and a date above each of dates.
+
+    Several years above other numbers are names, as are the numbers that pandas gives to columns.
+    """
+    if not any(map(is_value, first.cells)):
+        return False
+    numbers = [cell for cell in first.cells if cell]
+    if numbers == list(map(str, range(len(numbers)))):
+        return False
+    columns = [(_kind(cell), kinds) for cell, kinds in _columns(first, below) if cell.strip()]
+    if sum(kind == "year" and kind not in kinds for kind, kinds in columns) > 1:
+        return False
+    typed = [(kind, kinds) for kind, kinds in columns if kinds]
+    alike = all(kind and (kind == "date") == ("date" in kinds) for kind, kinds in typed)
+    return alike and bool(typed or not below)
