@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 import pyarrow as pa
 
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.input_schema import ExistingOutput
 from laminar.batch.planner.inputs import input_files, naming_input, output_texts
-from laminar.batch.planner.planning import InputPlanner
+from laminar.batch.planner.output.replacing import check_replacement
+from laminar.batch.planner.planning import InputPlanner, rows_by_file
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.function import Query
@@ -43,10 +44,8 @@ class InputPlans:
         self.keys = {name: given.by for name, given in self.specs.items() if given.by}
         """The key columns of each input that is not broadcast."""
         self._plan(self.specs)
-
-    def file_names(self) -> Iterator[str]:
-        """The names of the files of all inputs."""
-        return (file.name for files in self.files.values() for file in files)
+        listed = [(self.specs[name], files) for name, files in self.files.items()]
+        check_replacement(spec, listed, rows_by_file)
 
     def schemas(self) -> dict[str, pa.Schema]:
         """The columns that are read, as they are stored."""

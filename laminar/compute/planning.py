@@ -10,7 +10,6 @@ import pyarrow as pa
 
 from laminar.batch.planner.input_cache import InputCache
 from laminar.batch.planner.inputs import Partitioning, detect_partitioning
-from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.request.spec import JobSpec
@@ -96,7 +95,6 @@ def plan_compute(
             if old != new:
                 change = f"key {old.name!r} is cast from {old.type} to {new.type}"
                 notes.append(f"input {name!r}: {change}")
-    notes += replacement_notes(spec, reading.file_names())
     return ComputePlan(*chosen, tuple(inputs), tuple(notes), query)
 
 

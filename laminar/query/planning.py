@@ -23,8 +23,9 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
 from laminar.batch.planner.input_cache import InputCache
-from laminar.batch.planner.output.replacing import replacement_notes
+from laminar.batch.planner.output.replacing import check_replacement
 from laminar.batch.planner.output.result_layout import result_layout
+from laminar.batch.planner.planning import rows_by_file
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, QueryError
 from laminar.io.schema import physical_schema
 from laminar.io.write.temporary_folder import temporary_folder
@@ -135,8 +136,8 @@ def _open_plan(
         for query_input in inputs:
             files[query_input.name] = list(query_input.files)
         if job.writes_files and job.spec.writing.replaces:
-            names = (file.name for file in chain.from_iterable(files.values()))
-            plan = replace(plan, notes=(*plan.notes, *replacement_notes(job.spec, names)))
+            specs = job.spec.input_specs
+            check_replacement(job.spec, [(specs[it.name], it.files) for it in inputs], rows_by_file)
         if not cautious:
             plan = use_stored_partitions(job, plan, files)
         yield plan, engine

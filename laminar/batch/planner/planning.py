@@ -11,13 +11,15 @@ each of its inputs.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from itertools import groupby
+from typing import NamedTuple
 
-from laminar.batch.planner.category_order import category_order
+from laminar.batch.planner.category_order import category_order, with_plain_values
 from laminar.batch.planner.hot_partitions import spread_hot_partitions
 from laminar.batch.planner.input_schema import (
     ExistingOutput,
@@ -27,12 +29,13 @@ from laminar.batch.planner.input_schema import (
 )
 from laminar.batch.planner.output.appending import check_appendable, existing_schema
 from laminar.batch.planner.output.overlap import check_no_overlap
-from laminar.batch.planner.output.replacing import replacement_notes
+from laminar.batch.planner.output.replacing import check_replacement
 from laminar.batch.planner.output.spark_table import with_create_table
 from laminar.batch.planner.request import PlanRequest
+from laminar.batch.planner.row_count import count_rows
 from laminar.batch.planner.skipped_text_migration import without_skipped_text
 from laminar.batch.planner.splits import build_plan
-from laminar.batch.request.spec import JobSpec
+from laminar.batch.request.spec import JobSpec, NamedInput
 from laminar.errors import ColumnTypeError, ConfigError, InputError, LaminarError, OutputError
 from laminar.io import memory_budget
 from laminar.io.commit.tables import open_table
@@ -41,7 +44,7 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.parquet.siblings import Siblings
-from laminar.io.read.plan import Plan, Rules
+from laminar.io.read.plan import Plan
 from laminar.io.read.selection import (
     Selection,
     can_prune,
@@ -57,13 +60,6 @@ from laminar.io.read.text.csv_types import is_undecided
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.row_filter import columns_in, likely_matches
 from laminar.io.schema import selected, unpack_schema
-
-_EARLIER_RULES: Final = {
-    "0.3": Rules.RELEASE_0_3,
-    "0.2": Rules.RELEASE_0_2,
-    "0.1": Rules.RELEASE_0_1,
-}
-"""The inference rules of earlier releases, in the order in which the planner falls back to them."""
 
 
 def make_plan(
@@ -81,29 +77,6 @@ def make_plan(
     :class:`~laminar.errors.UnsupportedKeyError` for a key type without defined equality.
     """
     request = resumed or PlanRequest(spec, whole_csv)
-    try:
-        return _plan_shuffle(request, dry_run)
-    except OutputError:
-        is_new_append = spec.writing.append and not resumed
-        if not (is_new_append and (plan := _plan_for_earlier_output(request, dry_run))):
-            raise
-        return plan
-
-
-def _plan_for_earlier_output(request: PlanRequest, dry_run: bool) -> Plan | None:
-    """Plan an append to the stored output of a release that inferred other types, if any fits."""
-    for release, rules in _EARLIER_RULES.items():
-        with suppress(LaminarError):  # the caller has the error to report
-            plan = _plan_shuffle(replace(request, rules=rules), dry_run)
-            note = (
-                f"column names and types are inferred as in Laminar {release}, "
-                "to match the existing output"
-            )
-            return replace(plan, notes=(*plan.notes, note))
-    return None
-
-
-def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     spec = request.spec
     listing = find_files(request, grouped=spec.reading.where is not None and may_group(spec))
     file_names = [file.name for file in listing.files]
@@ -113,7 +86,9 @@ def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     existing_output = ExistingOutput(open_table(spec.target), existing_schema(spec))
     plan, _ = InputPlanner(request, listing, existing_output).plan(write_bad_rows=not dry_run)
 
-    plan = replace(plan, notes=(*plan.notes, *replacement_notes(spec, file_names)))
+    check_replacement(spec, [(spec, listing.files)], rows_by_file)
+    if not (request.schema or existing_output.schema):
+        plan = with_plain_values(spec, plan)
     layout = replace(plan.layout, categories=category_order(spec, plan))
     plan = replace(plan, layout=layout)
     if spec.is_spark_table:
@@ -121,6 +96,16 @@ def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     if spec.writing.split_hot_keys and spec.workers > 1:
         plan = spread_hot_partitions(spec, plan)
     return plan
+
+
+def rows_by_file(spec: JobSpec, files: list[SourceFile]) -> dict[str, int]:
+    """Count the rows that a job reads from some of its ``files``. Pruned files are left out."""
+    source = NamedInput("files", spec.inputs, (), replace(spec.reading, select=None))
+    spec = JobSpec.of_named((source,), 1, spec.size, out=os.devnull).input_specs[source.name]
+    planner = InputPlanner(PlanRequest(spec), FileListing(files, ()), ExistingOutput())
+    plan, _ = planner.plan(write_bad_rows=False)
+    by_file = groupby(plan.splits, key=lambda split: split.source)
+    return {name: count_rows(spec, plan.layout, list(splits)) for name, splits in by_file}
 
 
 class FileListing(NamedTuple):

@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import cache
 from typing import Final
 
-from laminar.batch.planner.output.replacing import replacement_notes
 from laminar.batch.planner.row_count import count_rows
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.batches.slices import REREAD_BYTES, default_slices, equal_slices
@@ -45,9 +44,8 @@ def plan_slices(
             sizes = [rows * row_bytes for rows in counts]
         slices = default_slices(sizes, rows_of, spec.workers, batch_rows or 1)
     schema = pack_schema(reading.for_function(name, reading.schemas()[name]))
-    notes = (*plan.notes, *replacement_notes(spec, reading.file_names()))
     source = InputPlan(name, plan, schema, shuffled=False)
-    return ComputePlan("laminar", len(slices), (source,), notes, slices=tuple(slices))
+    return ComputePlan("laminar", len(slices), (source,), plan.notes, slices=tuple(slices))
 
 
 def _is_quick_to_count(sizes: Sequence[float]) -> bool:

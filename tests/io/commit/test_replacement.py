@@ -95,15 +95,11 @@ def lake(tmp_path):
 @pytest.mark.slow
 def test_replace_rows_reports_the_removed_rows(lake):
     options = {"table": f"delta:{lake}", "replace_rows": True}
-    summary = laminar.run_shuffle(lake / "day=1", out=lake / "new", **OPTIONS, **options)
-    assert summary.notes[-2:] == (
-        (
-            f"warning: the input is only a part of delta:{lake}, and `replace_rows` also removes "
-            "1 row that the run does not read: `replace_partitions` keeps the partitions that the "
-            "run does not write"
-        ),
-        f"removed 3 rows from delta:{lake} and added 2; to undo this, restore version 0",
-    )
+    with pytest.raises(OutputError, match=r"day=2.*does not read: use the whole table"):
+        laminar.run_shuffle(lake / "day=1", out=lake / "new", **OPTIONS, **options)
+    summary = laminar.run_shuffle(lake, where="day = 1", **OPTIONS, **options)
+    note = f"removed 3 rows from delta:{lake} and added 2; to undo this, restore version 0"
+    assert summary.notes[-1] == note
     assert (summary.rows_removed, ids_of(lake)) == (3, [1, 2])
     DeltaTable(lake).restore(summary.previous_version)
     assert ids_of(lake) == [1, 2, 3]
@@ -116,18 +112,19 @@ def test_replace_rows_reports_the_removed_rows(lake):
         ("", "--replace-rows", None),
         ("", "--replace-partitions", None),
         ("day=2", "--replace-partitions", None),
-        ("day=1", "--replace-partitions", "1 row"),
-        ("day=*", "--replace-rows", "1 row"),
-        ("more", "--replace-rows", "3 rows"),
+        ("day=1", "--replace-partitions", "more"),
+        ("day=*", "--replace-rows", "more"),
+        ("more", "--replace-rows", "day=1"),
     ],
 )
-def test_a_dry_run_warns_of_rows_that_are_removed_unread(lake, source, flag, lost, capsys):
+def test_a_dry_run_refuses_to_remove_unread_rows(lake, source, flag, lost, capsys):
     pq.write_table(pa.table({"id": [4], "day": [1]}), lake.parent / "in.parquet")
     copy(lake.parent / "in.parquet", lake / "more", table=f"delta:{lake}")
     options = ["--by=id", f"--out={lake}/new", f"--table=delta:{lake}", "--dry-run", flag]
-    assert main(["shuffle", str(lake / source), *options]) == 0
-    printed = capsys.readouterr().err
-    assert f"also removes {lost} that" in printed if lost else "warning" not in printed
+    assert main(["shuffle", str(lake / source), *options]) == bool(lost)
+    assert (f"would delete the rows of {lake / str(lost)}/" in capsys.readouterr().err) == bool(
+        lost
+    )
 
 
 @pytest.mark.nightly

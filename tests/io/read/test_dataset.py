@@ -74,9 +74,7 @@ def test_appended_json_numbers_take_the_type_of_the_output(tmp_path, kind, numbe
     appended(tmp_path / "x.jsonl", tmp_path / "out", pa.table({"id": [1], "v": pa.nulls(1, kind)}))
 
 
-def test_append_keeps_the_type_that_0_2_took_from_the_first_file(tmp_path):
-    (tmp_path / "in").mkdir()
-    tables = [pa.table({"id": [1], "v": pa.array(["a"], it)}) for it in ("large_string", "string")]
-    for number, table in enumerate(tables):
-        pq.write_table(table, tmp_path / f"in/{number}.parquet")
-    assert "as in Laminar 0.2" in appended(tmp_path / "in", tmp_path / "out", tables[0]).notes[-1]
+def test_an_append_does_not_lose_leading_zeros_to_fit_the_output(tmp_path):
+    (tmp_path / "x.csv").write_text("id,v\n1,007\n")
+    with pytest.raises(InputError, match="'007' does not fit"):
+        appended(tmp_path / "x.csv", tmp_path / "out", pa.table({"id": [1], "v": [7]}))

@@ -6,8 +6,11 @@ partition, would drop the rows of the third file.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 from urllib.parse import unquote
 
 from laminar.batch.planner.output.overlap import canonical_path
@@ -19,40 +22,112 @@ from laminar.io.commit.output_folder import locked_parts
 from laminar.io.commit.replacement import check_removable, in_partitions
 from laminar.io.commit.tables import load_table, table_errors
 from laminar.io.hive import Keys, keys_of
+from laminar.io.read.sources import SourceFile
+from laminar.io.read.where.row_filter import columns_in
 from laminar.io.schema import unpack_schema
 from laminar.support.option_names import spell
 from laminar.support.paths import is_uri
 
+CountRows: TypeAlias = Callable[[JobSpec, list[SourceFile]], Mapping[str, int]]
+"""By name, the rows that a job reads from some of its files."""
 
-def replacement_notes(spec: JobSpec, inputs: Iterable[str]) -> tuple[str, ...]:
-    """A warning if the job reads some, but not all, of the files that it removes from its table.
 
-    Raises :class:`~laminar.errors.OutputError` if the files cannot be removed. For a plain folder,
-    which has no earlier version to restore, that error also takes the place of the warning.
+def check_replacement(
+    spec: JobSpec, inputs: Sequence[tuple[JobSpec, Sequence[SourceFile]]], count: CountRows
+) -> None:
+    """Raise :class:`~laminar.errors.OutputError` if a job reads only a part of what it replaces.
+
+    ``inputs`` has the spec and the listing of each input. Files that a table cannot remove are
+    refused too.
     """
-    writing = spec.writing
-    if not writing.replaces:
-        return ()
-    input_files = set(map(_comparable_name, inputs))
-    if writing.table is None:
-        _check_reads_whole_folders(spec, input_files)
-        return ()
+    if not spec.writing.replaces:
+        return
+    removed_with = _table_removal(spec) if spec.writing.table else partial(_folder_removal, spec)
+    listings = [{_comparable_name(file.name): file for file in files} for _, files in inputs]
+    listed = set().union(*listings)
+    removed = removed_with(listed)
+    if removed & listed and (unread := removed - listed):
+        whole = "table" if spec.writing.replace_rows else "partition"
+        raise _unread_error(
+            spec, f"the rows of {min(unread)}", f"use the whole {whole} as the input"
+        )
+    for (reader, _), files in zip(inputs, listings, strict=True):
+        if own := {name: file for name, file in files.items() if name in removed}:
+            _check_columns(spec, next(iter(own.values())))
+            if _may_divide_partitions(spec, reader, own.values()):
+                matching = count(reader, list(own.values()))
+                touched = removed_with({name for name in own if matching.get(own[name].name)})
+                unfiltered = replace(reader, reading=replace(reader.reading, where=None))
+                partitions = [own[name] for name in sorted(touched) if name in own]
+                rows = sum(matching.values())
+                if rows and (lost := sum(count(unfiltered, partitions).values()) - rows):
+                    raise _unread_error(
+                        spec,
+                        f"{lost:,} rows" if lost > 1 else "1 row",
+                        f"select whole partitions with {spell('--where')}; to delete rows, use "
+                        "the WHERE of a query",
+                    )
 
+
+def _table_removal(spec: JobSpec) -> Callable[[set[str]], set[str]]:
+    """A function that gives the files with rows that go if a job writes back the files it gets."""
+    writing = spec.writing
     with table_errors(writing):
         table = load_table(writing)
-        data_files = [file for file in table.live_files() if file.is_data]
-    read_files = {file for file in data_files if _comparable_name(file.name) in input_files}
-    removed_files = data_files
-    if writing.named_partition and read_files:
-        removed_files = in_partitions(data_files, {table.named_partition()})
-        read_files.intersection_update(removed_files)
-    elif writing.replace_partitions:
-        removed_files = in_partitions(data_files, {file.partition for file in read_files})
-    check_removable(removed_files)
-    unread_rows = sum(file.rows for file in removed_files if file not in read_files)
-    if read_files and unread_rows:
-        return (_unread_rows_warning(spec, unread_rows),)
-    return ()
+        files = {file: _comparable_name(file.name) for file in table.live_files() if file.is_data}
+
+    def removed_with(read: set[str]) -> set[str]:
+        removed = list(files)
+        if writing.replace_partitions:
+            partitions = {file.partition for file, name in files.items() if name in read}
+            if partitions and writing.named_partition:
+                partitions = {table.named_partition()}
+            removed = in_partitions(files, partitions)
+        check_removable(removed)
+        return {files[file] for file in removed if file.rows}
+
+    return removed_with
+
+
+def _folder_removal(spec: JobSpec, read: set[str]) -> set[str]:
+    """The files of the output folder that go if a job writes back the files ``read``."""
+    out = Path(canonical_path(str(spec.out)))
+    named_columns = dict(spec.writing.named_partition)
+    partitions = {}
+    with locked_parts(out) as file_names:
+        for name in file_names:
+            keys = keys_of(name)
+            if named_columns:
+                keys = tuple(key for key in keys if key[0] in named_columns)
+            partitions[str(out / name)] = keys
+    read_partitions = {keys for file, keys in partitions.items() if file in read}
+    if named_columns and read_partitions:
+        schema = folder_schema(Path(file) for file in partitions if file in read)
+        replaced = set(spelled(spec.writing.named_partition, schema))
+        if schema:  # without the types, any of them may be the named one
+            read_partitions = {keys for keys in read_partitions if set(keys) == replaced}
+    return {file for file, keys in partitions.items() if keys in read_partitions}
+
+
+def _may_divide_partitions(spec: JobSpec, reader: JobSpec, files: Collection[SourceFile]) -> bool:
+    """Whether a filter may keep only some rows of a replaced partition."""
+    if reader.reading.where is None or spec.writing.replace_rows:  # which states the rows to keep
+        return False
+    columns, named = set(columns_in(reader.reading.where)), spec.writing.named_partition
+    return any(not columns.issubset(dict(named or file.partition_values)) for file in files)
+
+
+def _check_columns(spec: JobSpec, file: SourceFile) -> None:
+    """A table fills a column that a shuffle does not select with nulls."""
+    if spec.compute is None and spec.reading.select is not None and file.schema is not None:
+        for name in sorted(set(file.schema.names).difference(spec.reading.select)):
+            remedy = f"omit {spell('--select')}"
+            raise _unread_error(spec, f"the values of column {name!r}", remedy)
+
+
+def _unread_error(spec: JobSpec, lost: str, remedy: str) -> OutputError:
+    flag = spell("--replace-rows") if spec.writing.replace_rows else spell("--replace-partitions")
+    return OutputError(f"{flag} would delete {lost}, which the run does not read: {remedy}")
 
 
 def replaced_partition(spec: JobSpec, file_names: Collection[str], schema: str) -> Keys:
@@ -77,47 +152,6 @@ def replaced_partition(spec: JobSpec, file_names: Collection[str], schema: str) 
                     f"{spell('--partition-by')} layout: use the original options"
                 )
         return spelled(named, folder_schema(out / name for name in existing))
-
-
-def _unread_rows_warning(spec: JobSpec, unread_rows: int) -> str:
-    if spec.writing.replace_rows:
-        replaced = spec.writing.table
-        flag = spell("--replace-rows")
-        remedy = f"{spell('--replace-partitions')} keeps the partitions that the run does not write"
-    else:
-        replaced = f"its partitions in {spec.writing.table}"
-        flag = spell("--replace-partitions")
-        remedy = f"read the table itself, with {spell('--where')}"
-    noun = "rows" if unread_rows > 1 else "row"
-    return (
-        f"warning: the input is only a part of {replaced}, and {flag} also removes "
-        f"{unread_rows:,} {noun} that the run does not read: {remedy}"
-    )
-
-
-def _check_reads_whole_folders(spec: JobSpec, input_files: Container[str]) -> None:
-    """Raise if the job reads only some files of a partition of its output."""
-    out = Path(canonical_path(str(spec.out)))
-    named_columns = dict(spec.writing.named_partition)
-    partitions = {}
-    with locked_parts(out) as file_names:
-        for name in file_names:
-            keys = keys_of(name)
-            if named_columns:
-                keys = tuple(key for key in keys if key[0] in named_columns)
-            partitions[str(out / name)] = keys
-    read_partitions = {keys for file, keys in partitions.items() if file in input_files}
-    if named_columns and read_partitions:
-        schema = folder_schema(Path(file) for file in partitions if file in input_files)
-        replaced = set(spelled(spec.writing.named_partition, schema))
-        if schema:  # without the types, any of them may be the named one
-            read_partitions = {keys for keys in read_partitions if set(keys) == replaced}
-    for file, keys in partitions.items():
-        if keys in read_partitions and file not in input_files:
-            raise OutputError(
-                f"{spell('--replace-partitions')} would delete {file}, which the run does not "
-                "read: use the whole partition folder as the input"
-            )
 
 
 def _comparable_name(name: str) -> str:
