@@ -85,14 +85,14 @@ def pruned(batch: pa.RecordBatch, columns: Iterable[int]) -> pa.RecordBatch:
         if getattr(column, "dictionary", column).get_total_buffer_size() <= WHOLE_BYTES:
             continue
         field, whole_bytes = batch.schema.field(index), whole_bytes or size_of(batch)
-        rewritten = pruned_array(column, field, max(WHOLE_BYTES, whole_bytes))
+        rewritten = _pruned_array(column, field, max(WHOLE_BYTES, whole_bytes))
         if rewritten is not column:
             batch = batch.set_column(index, field, rewritten)
     return batch
 
 
-def pruned_array(array: Any, field: Any, whole_bytes: int, kept: int = 0) -> Any:
-    """Prune the dictionaries that are larger than ``whole_bytes``; their first ``kept`` stay."""
+def _pruned_array(array: Any, field: Any, whole_bytes: int) -> Any:
+    """Prune the dictionaries that are larger than ``whole_bytes``."""
     kind = array.type
     if not len(array) or array.get_total_buffer_size() <= whole_bytes:
         return array
@@ -102,24 +102,24 @@ def pruned_array(array: Any, field: Any, whole_bytes: int, kept: int = 0) -> Any
         is_fixed = kind.ordered or POLARS_ENUM in (field.metadata or ())
         if is_fixed or array.dictionary.get_total_buffer_size() <= whole_bytes:
             return array
-        return _with_used_values(array, kept)
+        return _with_used_values(array)
     if not any_type(kind, pat.is_dictionary) or pat.is_run_end_encoded(kind):
         return array
-    return _with_pruned_children(array, whole_bytes, kept)
+    return _with_pruned_children(array, whole_bytes)
 
 
-def _with_pruned_children(array: Any, whole_bytes: int, kept: int) -> Any:
+def _with_pruned_children(array: Any, whole_bytes: int) -> Any:
     kind = array.type
     copy: Any = gather(array, np.arange(len(array)))  # a slice has the children of its parent
     children = [
-        pruned_array(child, kind.field(index), whole_bytes, kept)
+        _pruned_array(child, kind.field(index), whole_bytes)
         for index, child in enumerate(physical_children(copy))
     ]
     buffers = copy.buffers()[: kind.num_buffers]
     return pa.Array.from_buffers(kind, len(copy), buffers, copy.null_count, children=children)
 
 
-def _with_used_values(array: Any, kept: int) -> Any:
+def _with_used_values(array: Any) -> Any:
     indices, rows = array.indices, len(array)
     dtype = np.dtype(str(indices.type))
     codes = np.frombuffer(indices.buffers()[1], dtype, rows, indices.offset * dtype.itemsize)
@@ -128,7 +128,7 @@ def _with_used_values(array: Any, kept: int) -> Any:
     if len(present) and not 0 <= present.min() <= present.max() < size:
         return array  # invalid indices, which the reader's validation reports
     is_used = np.zeros(size, np.bool_)  # np.unique would sort the codes
-    is_used[present] = is_used[:kept] = True
+    is_used[present] = True
     used = np.flatnonzero(is_used)
     if len(used) > USED_SHARE_MAX * size:
         return array

@@ -34,7 +34,6 @@ from laminar.io.commit.tables import Table, open_table
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST, STAGED
 from laminar.io.target import File
-from laminar.support.option_names import spell
 
 ATTEMPTS: Final = ".attempts"
 """The subfolder of the staging folder that attempts write to."""
@@ -68,11 +67,21 @@ def publish(
         from laminar.batch.planner.output.replacing import replaced_partition  # loads Arrow
 
         partition = replaced_partition(spec, [file.name for file in files], schema)
+    folders = {folder for file in files for folder in file.name.split("/") if folder.endswith("=")}
     if table is None:
         adds_rows = spec.writing.append and schema and files
         check_append = partial(_check_appendable, spec, schema) if adds_rows else None
         notes = output.publish(files, partition, check_append)
-        return Published((*notes, *_empty_value_notes(files)), output.removal)
+        unreadable = (
+            f"Spark cannot read the folder {folder}/, whose value is empty text"
+            for folder in sorted(folders)
+        )
+        return Published((*notes, *unreadable), output.removal)
+    if folders and str(spec.writing.table).startswith("delta:"):
+        raise OutputError(
+            f"the partition column {min(folders)[:-1]!r} has empty text, which Delta would read as "
+            "null: replace it, for example with NULLIF"
+        )
     notes = commit_to_table(table, spec.target, output, files, schema)
     return Published(notes, table.removal, spec.writing.table)
 
@@ -248,17 +257,3 @@ def _output_errors(folder: Path) -> Iterator[None]:
     except OSError as error:
         path = display_name(error.filename or folder)
         raise OutputError(f"cannot write {path}: {error.strerror}") from error
-
-
-def _empty_value_notes(files: Iterable[File]) -> list[str]:
-    """A note for each partition folder with an empty value, such as ``city=/``."""
-    folders = set()
-    for file in files:
-        for folder in file.name.split("/"):
-            if folder.endswith("="):
-                folders.add(folder)
-    return [
-        f"Spark cannot read the folder {folder}/, whose value is empty text: {spell('--csv-null')} "
-        f"'' reads empty CSV fields as null, and {spell('--where')} can exclude such rows"
-        for folder in sorted(folders)
-    ]

@@ -1,22 +1,52 @@
-"""Finds the sort order of ordered categorical columns, such as those of pandas.
+"""Keeps the order of categorical columns, such as those of pandas.
 
-Such a column sorts by the position of each category, as in ``low < medium < high``.
+An ordered column sorts by the position of each category, as in ``low < medium < high``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from contextlib import closing
+from dataclasses import replace
+from itertools import islice
+from typing import Any, Final
 
 import pyarrow as pa
 
+from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.planner.split_reader import SplitReader
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.result_categories import as_text
 from laminar.errors import InputError
-from laminar.io.dialects.categories import declared
+from laminar.io.dialects.categories import declared, is_unordered, plain_schema
+from laminar.io.nested import walk
 from laminar.io.read.plan import Plan
-from laminar.io.schema import unpack_schema
+from laminar.io.schema import changed_fields, pack_schema, selected, unpack_schema
+
+SAMPLED_SPLITS: Final = 4
+
+
+def with_plain_values(spec: JobSpec, plan: Plan) -> Plan:
+    """Decode the columns of a shuffle whose dictionaries are too large to repeat in each file."""
+    schema = unpack_schema(plan.layout.schema)
+    written = selected(schema, spec.reading.select)
+    names = list({path[0] for path, field in walk(written) if is_unordered(field)})
+    if not names or len(set(schema.names)) < len(schema):
+        return plan
+    unfiltered = replace(spec, reading=replace(spec.reading, where=None))
+    with closing(SplitReader(unfiltered, plan.layout, names)) as reader:
+        splits = evenly_spaced(plan.splits, SAMPLED_SPLITS)
+        plain = plain_schema(
+            schema, (it for split in splits for it in islice(reader.batches(split), 1))
+        )
+    notes = [
+        f"column {name!r} has too many categories to repeat in each file: {change}"
+        for name, change in changed_fields(schema, plain).items()
+    ]
+    if not notes:
+        return plan
+    layout = replace(plan.layout, schema=pack_schema(plain))
+    return replace(plan, layout=layout, notes=(*plan.notes, *notes))
 
 
 def category_order(spec: JobSpec, plan: Plan) -> Mapping[str, tuple[str, ...]]:

@@ -17,6 +17,7 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError
 from laminar.io.commit.tables import Table, as_stored
+from laminar.io.dialects.categories import plain_schema
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.nested import leaves
 from laminar.io.read.dataset import doubtful_columns, unify
@@ -106,6 +107,7 @@ def resolve_schema(
         notes += _type_change_notes(schema, table_schema, "in the table")
         schema = table_schema
     if existing_output.existing is not None:
+        schema = plain_schema(schema, (), existing_output.existing)
         schema = with_existing_indices(schema, existing_output.existing)
 
     packed_schema = pack_schema(schema)
@@ -171,7 +173,6 @@ def _merge_schemas(spec: JobSpec, facts: Sequence[FileFacts]) -> tuple[pa.Schema
         facts,
         columns,
         union_by_name=spec.reading.union_by_name,
-        sort_by=spec.sort_columns,
         memory_limit_bytes=spec.memory_limit_bytes,
     )
     if columns is not None:

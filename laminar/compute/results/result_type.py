@@ -3,7 +3,7 @@
 Libraries guess the type of a column that has only nulls or empty lists: Arrow's null type, a float
 in pandas, an integer in DuckDB. Such a guess gives way to the type of a result that has values.
 
-Invariant: only nulls change their type, and categoricals the width of their indices. Any other two
+Invariant: only nulls change their type, and categoricals their encoding. Any other two
 types that both have values are a conflict.
 """
 
@@ -18,8 +18,9 @@ import pyarrow as pa
 
 from laminar.arrow.codec import has_dictionaries
 from laminar.io.conversion.cast import cast
-from laminar.io.dialects.categories import is_open, widened
+from laminar.io.dialects.categories import is_open, is_unordered, plain_schema, widened
 from laminar.io.dialects.hugging_face import features_of, with_features
+from laminar.io.memory_budget import BATCH_BYTES_MAX
 from laminar.io.nested import (
     Field,
     FieldPath,
@@ -32,7 +33,7 @@ from laminar.io.nested import (
     paths_of,
     walk,
 )
-from laminar.io.schema import conform
+from laminar.io.schema import conform, conform_in_slices
 
 
 class TypeConflictError(Exception):
@@ -122,6 +123,24 @@ def with_stable_indices(
     return conform(result, map_fields(result.schema, widen))
 
 
+def with_plain_values(
+    batches: Iterator[pa.RecordBatch], existing: Callable[[], pa.Schema | None]
+) -> Iterator[pa.RecordBatch]:
+    """Decode large dictionaries. The ``existing`` files, or else the first batch, decide which."""
+    model = plain = seen = None
+    for batch in batches:
+        if batch.schema != seen:
+            seen, plain = batch.schema, None
+            if has_dictionaries(seen):
+                plain = plain_schema(seen, [batch], model or existing())
+                model = model or plain
+        if plain is None or plain == seen:
+            yield batch
+        else:
+            yield from conform_in_slices(batch, plain, BATCH_BYTES_MAX)
+        del batch  # free it before the next one is computed
+
+
 def _index_bits(kind: Any) -> int:
     """The width of a dictionary's indices; 0 for any other type."""
     return int(kind.index_type.bit_width) if pa.types.is_dictionary(kind) else 0
@@ -159,6 +178,10 @@ class _Merger:
             field = ours.with_type(map_children(ours.type, lambda name, _: merged[name]))
         elif _differ_only_in_indices(ours.type, theirs.type):
             field = theirs if _index_bits(theirs.type) > _index_bits(ours.type) else ours
+        elif is_unordered(theirs) and theirs.type.value_type == ours.type:
+            field = ours
+        elif is_unordered(ours) and ours.type.value_type == theirs.type:
+            field = theirs
         elif path in self.their_valueless:
             field = theirs if pa.types.is_null(ours.type) else ours
         elif path in self.our_valueless:

@@ -12,6 +12,7 @@ import pyarrow as pa
 from laminar.batch.function_results.metadata import ResultMetadata, for_one_file
 from laminar.batch.output.results import TaskFiles
 from laminar.batch.worker.results import write_files
+from laminar.compute.results.result_type import with_plain_values
 from laminar.compute.results.settling import TypeSettler
 from laminar.io.conversion.decoded_text import DecodedText
 from laminar.io.memory_budget import divide
@@ -62,6 +63,8 @@ class ResultSink:
         settler = TypeSettler(
             partition, limit // HELD_SHARE, attempt.job.buffers().spill_dir, known
         )
+        if known is None:
+            batches = with_plain_values(batches, partial(self.existing_schema, attempt))
         if may_differ:
             batches = for_one_file(batches)
         settled = settler.settled(batches, may_differ=may_differ)

@@ -54,7 +54,7 @@ from laminar.flow.connectors.output_types import REMEDY, OutputTypes, published_
 from laminar.flow.connectors.prepared_files import Prepared, epoch_of, in_order, recoveries
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.io.commit.delta.schema import check_exact_partition
-from laminar.io.dialects.categories import widened
+from laminar.io.dialects.categories import plain_schema, widened
 from laminar.io.dialects.metadata import for_file
 from laminar.io.hive import check_folders
 from laminar.io.location import display_name, location
@@ -331,7 +331,7 @@ class FileTransaction:
             return
         with self._sink.errors():
             if self._received is None or not batch.schema.equals(self._received, True):
-                self._adopt(batch.schema)
+                self._adopt(batch)
             if not batch.schema.equals(self._source):
                 batch = self._converted(batch)
             self._writer.write(derive(batch, self._sink.writing.derived, self._writer.physical))
@@ -355,8 +355,8 @@ class FileTransaction:
                 f"{REMEDY}"
             ) from error
 
-    def _adopt(self, schema: pa.Schema) -> None:
-        sink = self._sink
+    def _adopt(self, batch: pa.RecordBatch) -> None:
+        sink, schema = self._sink, batch.schema
         stored = sink.stored_schema(schema)
         if self._received is None or not stored.equals(self._stored, check_metadata=True):
             if self._received and stored != self._stored and not sink.writing.table:
@@ -366,9 +366,10 @@ class FileTransaction:
                 )
             self._close()
             self._stored, folders = stored, sink.writing.partition_by
-            self._writer = SegmentWriter(
-                sink.store(), self._names, sink.in_kept_types(stored), folders, sink.file_bytes
+            kept = sink.in_kept_types(
+                plain_schema(stored, [batch], sink.types.schema if sink.types else None)
             )
+            self._writer = SegmentWriter(sink.store(), self._names, kept, folders, sink.file_bytes)
             derived = [column.name for column in sink.writing.derived]
             self._source = without(self._writer.physical, derived)
         self._received, self._since_s = schema, min(self._since_s, time.monotonic())

@@ -1,18 +1,19 @@
-"""Dictionary columns whose type depends on their values: narrow indices, and ordered categories."""
+"""Dictionary columns whose type depends on their values: narrow, ordered and large ones."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from graphlib import CycleError, TopologicalSorter
-from itertools import pairwise
-from typing import Any, TypeAlias
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
 from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
-from laminar.io.nested import Field, FieldPath, children, logical_children, tag, walk
+from laminar.io.nested import Field, FieldPath, children, logical_children, map_fields, tag, walk
 from laminar.support.option_names import spell_select
+
+REPEATED_BYTES_MAX: Final = 64 << 10
+"""Each row group of each file repeats its dictionary: a part of it would sort in another order."""
 
 Categories: TypeAlias = Mapping[FieldPath, Any]
 """The distinct dictionary values of a file's leaves, each an Arrow array in dictionary order."""
@@ -67,23 +68,64 @@ def collect(batches: Iterable[pa.RecordBatch]) -> Categories:
     """The categories in ``batches``; of a leaf that overflows, only enough to show that."""
     found: dict[FieldPath, Any] = {}
 
-    def visit(path: FieldPath, field: Field, array: Any) -> None:
-        if is_open(field):
-            found[path] = _union([found.get(path, array.dictionary), array.dictionary], field.type)
-        fields = children(field.type).items()
-        for (name, child), values in zip(fields, logical_children(array), strict=False):
-            visit((*path, name), child, values)
-
     for batch in batches:
-        for field, column in zip(batch.schema, batch.columns, strict=True):
-            visit((field.name,), field, column)
+        for path, field, array in _dictionary_arrays(batch):
+            if is_open(field):
+                dictionaries = [found.get(path, array.dictionary), array.dictionary]
+                found[path] = _union(dictionaries, field.type)
     return found
 
 
-def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> Any:
+def plain_schema(
+    schema: pa.Schema, samples: Iterable[pa.RecordBatch], existing: pa.Schema | None = None
+) -> pa.Schema:
+    """``schema`` with plain values for the unordered categories that are too many to repeat.
+
+    A field of the ``existing`` files keeps the choice of those files.
+    """
+    plain = {
+        path
+        for batch in samples
+        for path, _, array in _dictionary_arrays(batch)
+        if array.dictionary.get_total_buffer_size() > REPEATED_BYTES_MAX
+    }
+    stored = dict(walk(existing or ()))
+
+    def decode(path: FieldPath, field: Field) -> Field:
+        if not is_unordered(field):
+            return field
+        is_plain = (
+            not pa.types.is_dictionary(stored[path].type) if path in stored else path in plain
+        )
+        return field.with_type(field.type.value_type) if is_plain else field
+
+    return map_fields(schema, decode)
+
+
+def is_unordered(field: Field) -> bool:
+    """Whether a leaf has categories that are not a part of its type."""
+    is_ordered = getattr(field.type, "ordered", True)
+    return not is_ordered and tag(field, POLARS_ENUM) is None
+
+
+def _dictionary_arrays(batch: pa.RecordBatch) -> Iterator[tuple[FieldPath, Field, Any]]:
+    def visit(path: FieldPath, field: Field, array: Any) -> Iterator[tuple[FieldPath, Field, Any]]:
+        if pa.types.is_dictionary(field.type):
+            yield path, field, array
+        fields = children(field.type).items()
+        for (name, child), values in zip(fields, logical_children(array), strict=False):
+            yield from visit((*path, name), child, values)
+
+    for field, column in zip(batch.schema, batch.columns, strict=True):
+        yield from visit((field.name,), field, column)
+
+
+def common_type(
+    name: str, kinds: Sequence[Any], files: Mapping[str, Any], *, is_strict: bool
+) -> Any:
     """The dictionary type for the categories of all ``files``, whose own types are ``kinds``.
 
-    Raises :class:`~laminar.errors.InputError` if they order the same categories differently.
+    Ordered categories that differ raise :class:`~laminar.errors.InputError` if it ``is_strict``.
     """
     kind = max(kinds, key=_capacity)
     arrays = {file: values.cast(kind.value_type) for file, values in files.items() if len(values)}
@@ -92,19 +134,12 @@ def common_type(name: str, kinds: Sequence[Any], files: Mapping[str, Any]) -> An
         return kind
     first = next(iter(arrays))
     differing = next((file for file in arrays if not arrays[file].equals(arrays[first])), None)
-    if ordered and differing is not None:
-        order: TopologicalSorter[Any] = TopologicalSorter()
-        for array in arrays.values():
-            for lower, higher in pairwise(array.to_pylist()):
-                order.add(higher, lower)
-        try:
-            order.prepare()
-        except CycleError as error:
-            raise InputError(
-                f"column {name!r} has other categories in {differing} than in {first}, and the "
-                f"inputs disagree on the order of {error.args[1][0]!r} and {error.args[1][1]!r}: "
-                f"give all files the same categories, or omit the column with {spell_select()}"
-            ) from None
+    if ordered and differing is not None and is_strict:
+        raise InputError(
+            f"column {name!r} has other categories in {differing} than in {first}, so they have no "
+            f"common order: give all files the same categories, or omit the column with "
+            f"{spell_select()}"
+        )
     fits = len(_union(list(arrays.values()), kind)) <= _capacity(kind)
     index = kind.index_type if fits else wide_index(kind)
     return pa.dictionary(index, kind.value_type, ordered and differing is None)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import pyarrow as pa
 
-from laminar.errors import InputError
 from laminar.io.dialects import categories, int96, metadata, variant
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.nested import Field, FieldPath, map_fields, tag, walk
@@ -23,7 +22,6 @@ def reconcile(
     columns: Collection[str] | None = None,
     *,
     union_by_name: bool = False,
-    sort_by: Collection[str] = (),
     memory_limit_bytes: int | None = None,
 ) -> tuple[pa.Schema, tuple[str, ...]]:
     """The schema that holds ``columns`` (None for all) of all files, and notes on what changes.
@@ -49,7 +47,6 @@ def reconcile(
                 by_path[path].append(field)
     notes = [note for note in sparse if not any(note in fact.notes for fact in facts)]
     kinds = {path: _agree(path, fields, facts, notes) for path, fields in by_path.items()}
-    _check_sortable(sort_by, by_path, kinds)
 
     def align(path: FieldPath, field: Field) -> Field:
         kind = kinds.get(path)
@@ -97,22 +94,7 @@ def _agree(
     found = {fact.source.name: fact.categories[path] for fact in facts if path in fact.categories}
     if not found:
         return None
-    kind = categories.common_type(name, kinds, found)
+    kind = categories.common_type(name, kinds, found, is_strict=facts[0].source.rules.since_0_8)
     if kind not in kinds:
         notes.append(f"column {name!r}: the inputs have different categories; it becomes {kind}")
     return kind
-
-
-def _check_sortable(
-    sort_by: Collection[str],
-    fields: Mapping[FieldPath, Sequence[Field]],
-    kinds: Mapping[FieldPath, Any],
-) -> None:
-    for name in sort_by:
-        path = (name,)
-        was_ordered = any(getattr(field.type, "ordered", False) for field in fields.get(path, ()))
-        if was_ordered and not getattr(kinds[path], "ordered", True):
-            raise InputError(
-                f"cannot sort by column {name!r}: it has other categories in some files than in "
-                "others: give all files the same categories"
-            )

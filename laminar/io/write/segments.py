@@ -23,7 +23,6 @@ from laminar.io.write.dictionary_choice import SAMPLE_ROWS, dictionary_columns
 from laminar.io.write.external_sort import positions
 from laminar.io.write.parquet_writer import ParquetWriter
 from laminar.io.write.staged_folder import StagedFolder
-from laminar.io.write.used_categories import with_used_categories
 from laminar.io.write.writers import Encoding, unified
 from laminar.partition.gather import gather_rows
 
@@ -80,7 +79,6 @@ class _OpenFile:
     name: str
     sink: Any
     writer: ParquetWriter
-    categoricals: list[int]
     rows: int = 0
 
 
@@ -150,7 +148,7 @@ class SegmentWriter:
 
     def _append(self, folder: str, rows: pa.Table) -> None:
         file = self._open.get(folder) or self._create(folder, rows)
-        file.writer.write(unified(with_used_categories(rows, file.categoricals)))
+        file.writer.write(unified(rows))
         file.rows += rows.num_rows
         if file.sink.tell() >= self._file_bytes:
             self._close(folder)
@@ -168,9 +166,7 @@ class SegmentWriter:
             for_table=store.for_table,
         )
         sink = store.files.create(store.prefix + name)
-        file = _OpenFile(
-            name, sink, ParquetWriter(sink, encoding.parquet_setup), encoding.categoricals
-        )
+        file = _OpenFile(name, sink, ParquetWriter(sink, encoding.parquet_setup))
         self._open[folder] = file
         return file
 

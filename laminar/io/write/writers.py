@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from laminar.arrow.buffer.table_spill import TableSpill
-from laminar.arrow.codec import empty_batch, encoded_columns, size_of
+from laminar.arrow.codec import empty_batch, encoded_columns
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.arrow.unifying import combine_chunks, unify_dictionaries
 from laminar.errors import OutputError
@@ -34,11 +34,6 @@ from laminar.io.write import long_values
 from laminar.io.write.dictionary_choice import is_whole
 from laminar.io.write.parquet_writer import ParquetWriter, WriterSetup, column_paths
 from laminar.io.write.part_files import PartFile
-from laminar.io.write.used_categories import (
-    categorical_columns,
-    with_large_dictionaries,
-    with_used_categories,
-)
 from laminar.support.option_names import spell
 
 INT64_DIGITS: Final = 18
@@ -109,11 +104,6 @@ class Encoding:
     def column_chunks(self) -> int:
         """The number of column chunks in a row group."""
         return leaf_count(self.physical)
-
-    @cached_property
-    def categoricals(self) -> list[int]:
-        """The positions of the columns whose unused categories may be dropped."""
-        return categorical_columns(self.logical)
 
     @cached_property
     def parquet_setup(self) -> WriterSetup:
@@ -223,7 +213,6 @@ class ParquetFile:
 
     def _append(self, rows: pa.Table) -> None:
         writer = self._writer or self._open()
-        rows = with_used_categories(rows, self._encoding.categoricals)
         if long_values.exceeds(rows, self._budget.row_group_bytes):
             with self._budget.long_value_lock:
                 writer.write(unified(rows))
@@ -323,11 +312,7 @@ def _with_statistics(encoding: Encoding) -> list[str]:
 
 
 class ArrowFile:
-    """An Arrow IPC file (random access format), in the logical schema.
-
-    Only a file of one row group drops unused categories. Later rows would have to extend its
-    dictionaries, and polars cannot read such a file.
-    """
+    """An Arrow IPC file (random access format), in the logical schema."""
 
     def __init__(self, file: PartFile, encoding: Encoding) -> None:
         self._file = file
@@ -335,21 +320,9 @@ class ArrowFile:
         self._sink: Any = None
         self._writer: pa.RecordBatchFileWriter | None = None
         self._dictionaries: dict[FieldPath, Any] = {}
-        self._held: pa.Table | None = None
-        """Rows with a large dictionary, until it is known whether more rows follow."""
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
         """Append ``rows`` as one record batch, or as several if they are large when decoded."""
-        if self._held is not None:
-            self._append(self._held)
-            self._held = None
-        is_only_group = last and self._writer is None
-        if is_only_group and with_large_dictionaries(rows, self._encoding.categoricals):
-            self._held = rows
-        else:
-            self._append(rows)
-
-    def _append(self, rows: pa.Table) -> None:
         with write_errors(self._file):
             writer, logical = self._writer or self._open(), self._encoding.logical
             for batch in combine_chunks(unified(rows)).to_batches():
@@ -365,9 +338,6 @@ class ArrowFile:
     def close(self) -> int:
         """Write the footer and finish the file."""
         with write_errors(self._file):
-            if self._held is not None:
-                self._append(with_used_categories(self._held, self._encoding.categoricals))
-                self._held = None
             (self._writer or self._open()).close()
             self._sink.close()
             return self._file.finish()
@@ -375,8 +345,6 @@ class ArrowFile:
     @property
     def size_bytes(self) -> int:
         """The size of all record batches written."""
-        if self._held is not None:
-            return sum(map(size_of, self._held.to_batches()))
         return 0 if self._sink is None else int(self._sink.tell())
 
     def _open(self) -> pa.RecordBatchFileWriter:

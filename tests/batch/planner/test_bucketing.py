@@ -110,10 +110,10 @@ def test_an_append_keeps_the_order_that_create_table_declared(tmp_path):
         {"s": [None] * 3, "id": [5, None, 3], "n": [1, 2, 3], "day": [2] * 3}, first.schema
     )
     for order in ("n", "id desc", "id nulls last"):
-        notes = run_shuffle(more, append=True, sort_by=order, dry_run=True, **options).notes
-        assert "buckets are sorted by id" in str(notes)
-    preview = run_shuffle(more, append=True, sort_by=["day", "id", "n"], dry_run=True, **options)
-    assert "sorted by" not in str(preview.notes + run_shuffle(more, append=True, **options).notes)
+        with pytest.raises(OutputError, match="buckets are sorted by id"):
+            run_shuffle(more, append=True, sort_by=order, dry_run=True, **options)
+    run_shuffle(more, append=True, sort_by=["day", "id", "n"], dry_run=True, **options)
+    run_shuffle(more, append=True, **options)
     assert pq.read_table(out / "day=2")["id"].to_pylist() == [None, 3, 5]
 
 

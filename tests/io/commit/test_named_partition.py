@@ -145,10 +145,20 @@ def test_a_partition_with_deletion_vectors_and_a_null_below_it_is_replaced(tmp_p
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["delta", "iceberg"])
-def test_a_compaction_that_reads_a_part_of_a_tables_partition_warns(kind, tmp_path, catalog):
+def test_a_compaction_that_reads_a_part_of_a_tables_partition_is_refused(kind, tmp_path, catalog):
     lake = Lake(kind, DAYS, tmp_path, catalog)
     [folder] = tmp_path.rglob("a=2/b=x")
-    assert "also removes 1 row" in "".join(lake.replace(folder, {"a": 2}).notes)
+    with pytest.raises(laminar.LaminarError, match=r"b=y.*does not read|only its catalog knows"):
+        lake.replace(folder, {"a": 2})
+    assert lake.ids == [1, 2, 3]
+
+
+@pytest.mark.slow
+def test_empty_text_does_not_become_the_null_partition_of_delta(tmp_path):
+    lake = Lake("delta", DAYS, tmp_path, None)
+    with pytest.raises(laminar.OutputError, match="'b' has empty text"):
+        lake.replace(pa.table({"id": [4], "a": [1], "b": [""]}), True)
+    assert lake.ids == [1, 2, 3]
 
 
 @pytest.mark.slow

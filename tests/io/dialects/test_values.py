@@ -96,15 +96,11 @@ def test_indices_are_widened_only_where_they_overflow(add, source, out, output_f
     assert found["same"].type.index_type == pa.int8()
 
 
-def test_differing_ordered_categories_become_unordered_or_are_refused(add, source, out):
+@pytest.mark.parametrize("other", [["low", "mid", "high"], ["high", "low"]], ids=str)
+def test_differing_ordered_categories_are_refused(add, source, out, other):
     add({"c": categorical(["low", "high"], True)})
-    add({"c": categorical(["low", "mid", "high"], True)})
-    with pytest.raises(InputError, match="cannot sort by column 'c'"):
-        copy(source, out, sort_by=("c",))
-    assert "different categories" in copy(source, out)
-    assert not pq.read_table(out)["c"].type.ordered
-    add({"c": categorical(["high", "low"], True)})
-    with pytest.raises(InputError, match="disagree on the order"):
+    add({"c": categorical(other, True)})
+    with pytest.raises(InputError, match="no common order"):
         copy(source, out)
 
 

@@ -108,7 +108,7 @@ def with_existing_order(spec: JobSpec) -> JobSpec:
     """Make an append to a Spark table sort its rows like the existing files.
 
     The table may have been registered with ``SORTED BY``, which promises that order. An explicit
-    ``--sort-by`` is kept; see :func:`order_notes`.
+    ``--sort-by`` is kept; see :func:`check_order`.
     """
     if spec.writing.sort_by:
         return spec
@@ -116,21 +116,16 @@ def with_existing_order(spec: JobSpec) -> JobSpec:
     return replace(spec, writing=replace(spec.writing, sort_by=sort_by))
 
 
-def order_notes(spec: JobSpec) -> tuple[str, ...]:
-    """A warning if an append to a Spark table is not sorted like the existing files."""
-    if not spec.writing.append:
-        return ()
-    existing_order = _existing_order(Path(spec.out))
+def check_order(spec: JobSpec) -> None:
+    """Raise ``OutputError`` if an append to a Spark table is not sorted like the existing files."""
+    existing_order = _existing_order(Path(spec.out)) if spec.writing.append else []
     new_order = [key for key in spec.writing.order if key.column not in spec.writing.partition_by]
-    if new_order[: len(existing_order)] == existing_order:
-        return ()
-    columns = ", ".join(key.column for key in existing_order)
-    note = (
-        f"warning: the existing buckets are sorted by {columns}, "
-        "and the new files are not: if the table was registered with SORTED BY, register it again "
-        "without, or Spark may skip a sort that it needs"
-    )
-    return (note,)
+    if new_order[: len(existing_order)] != existing_order:
+        columns = ", ".join(key.column for key in existing_order)
+        raise OutputError(
+            f"cannot append to {spec.out}: its buckets are sorted by {columns}, on which Spark may "
+            f"rely: omit {spell('--sort-by')}, or start it with those columns"
+        )
 
 
 def _existing_order(out: Path) -> list[SortKey]:
@@ -241,7 +236,10 @@ def _check_file_contents(
     for key, value in keys_of(name):
         data_type = new_schema.field(key).type
         if not is_spelled_as(data_type, value):
-            raise _mismatch_error(spec, name, f"is in a folder whose {key!r} is not {data_type}")
+            raise OutputError(
+                f"cannot append to {out}: {name} is in a folder whose {key!r} is not {data_type}: "
+                f"declare its type with {spell('--csv-types')} or {spell('--folder-types')}"
+            )
         rows = rows.append_column(key, column(value, data_type, rows.num_rows))
     if partitioner is not None:
         other_partitions = set(partitioner.vnodes(rows).tolist()) - {partition_of(name)}

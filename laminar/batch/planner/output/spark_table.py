@@ -21,7 +21,7 @@ from urllib.parse import unquote
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.batch.planner.output.appending import order_notes
+from laminar.batch.planner.output.appending import check_order
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import UnsupportedKeyError
 from laminar.io.dialects.logical_types import is_variant
@@ -78,9 +78,8 @@ def with_create_table(spec: JobSpec, plan: Plan) -> Plan:
     Raises :class:`~laminar.errors.UnsupportedKeyError` if Spark cannot read a key.
     """
     schema = selected(unpack_schema(plan.layout.schema), spec.reading.select)
-    notes = list(order_notes(spec))
-    sql_types, column_notes = _declare_columns(spec, schema)
-    notes += column_notes
+    check_order(spec)
+    sql_types, notes = _declare_columns(spec, schema)
 
     location = _hadoop_location(spec.out)
     folder_name = location.rpartition("/")[2]

@@ -1,4 +1,4 @@
-"""Invariant: a file has the same values, and of a large unordered dictionary only those it uses."""
+"""Invariant: categories keep their order, unless they are too many and become plain values."""
 
 import numpy as np
 import pandas as pd
@@ -10,6 +10,7 @@ import pytest
 import laminar
 from laminar import flow
 from laminar.arrow.dictionaries import dictionaries_in
+from laminar.io.dialects.categories import plain_schema
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.part_files import FolderFiles
 from laminar.io.write.writers import Encoding, WriterBudget, open_partition
@@ -40,19 +41,13 @@ def write(path, *row_groups):
     return staged.rename(path)
 
 
-def with_first(names):
-    """The dictionary for these values: the first 128 categories stay too."""
-    return sorted({*names, *NAMES[:128]}, reverse=True)
-
-
 def categories(column):
     (dictionary,) = dictionaries_in(column.chunk(0))
     return dictionary.to_pylist()
 
 
-@FORMATS
 @pytest.mark.parametrize("seed", range(3))
-def test_only_large_unordered_dictionaries_lose_unused_values(output_format, seed, tmp_path):
+def test_only_large_unordered_dictionaries_become_plain_values(seed):
     rng = np.random.default_rng(seed)
     codes = [None if code % 5 == 0 else int(code) for code in rng.integers(len(NAMES), size=30)]
     rows = pa.table(
@@ -64,12 +59,12 @@ def test_only_large_unordered_dictionaries_lose_unused_values(output_format, see
         }
     )
     enum = pl.DataFrame({"enum": pl.Series(NAMES[:30], dtype=pl.Enum(NAMES))}).to_arrow()
-    rows = rows.append_column(enum.field(0), enum[0])
-    sliced = pa.Table.from_batches(rows[3:].to_batches(10))
-    found = read(write(tmp_path / f"part.{output_format}", sliced))
-    assert found.to_pylist() == sliced.to_pylist()
-    used = with_first(NAMES[code] for code in codes[3:] if code is not None)
-    assert list(map(categories, found.columns)) == [used, used, NAMES, NAMES[:1000], NAMES]
+    (batch,) = rows.append_column(enum.field(0), enum[0]).to_batches()
+    plain = plain_schema(batch.schema, [batch])
+    assert plain.types == [pa.string(), pa.list_(pa.string()), *batch.schema.types[2:]]
+    assert conform(batch, plain).to_pylist() == batch.to_pylist()
+    assert plain_schema(batch.schema, [batch], existing=batch.schema) == batch.schema
+    assert plain_schema(batch.schema, [], existing=plain) == plain
 
 
 @FORMATS
@@ -83,16 +78,23 @@ def test_polars_reads_a_file_of_several_row_groups(output_format, tmp_path):
 @FORMATS
 @pytest.mark.slow
 @pytest.mark.parametrize("job", ["map", "shuffle", "sorted shuffle"])
-def test_the_files_of_a_job_do_not_repeat_a_large_dictionary(job, output_format, tmp_path):
-    rows, out = pa.table({"user": categorical(range(len(NAMES)))}), tmp_path / "out"
+@pytest.mark.parametrize("count", [1000, 4000])
+def test_the_files_of_a_job_have_all_categories_or_plain_values(
+    job, count, output_format, tmp_path
+):
+    names, out = NAMES[:count], tmp_path / "out"
+    rows = pa.table({"user": categorical(range(count), names)})
     options = {"by": "user", "partitions": 8, "workers": 1, "output_format": output_format}
-    if job == "map":
-        laminar.map_partitions(lambda t: t, {"t": rows}, out=out, **options)
-    else:
-        laminar.run_shuffle(rows, out=out, sort_by=["user"] if "sorted" in job else (), **options)
+    for _ in range(2):
+        if job == "map":
+            laminar.map_partitions(lambda t: t, {"t": rows}, out=out, append=True, **options)
+        else:
+            sort_by = ["user"] if "sorted" in job else ()
+            laminar.run_shuffle(rows, out=out, sort_by=sort_by, append=True, **options)
     columns = [read(path)["user"] for path in out.glob("part-*")]
-    assert sorted(name for column in columns for name in column.to_pylist()) == sorted(NAMES)
-    assert all(categories(column) == with_first(column.to_pylist()) for column in columns)
+    assert sorted(name for column in columns for name in column.to_pylist()) == sorted(2 * names)
+    for column in columns:
+        assert column.type == pa.string() if count == 4000 else categories(column) == names
 
 
 @pytest.mark.parametrize("checkpoints", [1, 2], ids=["one segment", "merged segments"])
@@ -108,7 +110,7 @@ def test_the_files_of_a_stream_do_not_repeat_a_large_dictionary(checkpoints, tmp
         (path,) = tmp_path.glob(f"day={day}/*.parquet")
         rows, used = pq.ParquetFile(path).read(), NAMES[day : 2 * checkpoints : 2]
         assert rows["user"].to_pylist() == rows["rank"].to_pylist() == used
-        assert (categories(rows["user"]), categories(rows["rank"])) == (with_first(used), NAMES)
+        assert (rows["user"].type, categories(rows["rank"])) == (pa.string(), NAMES)
 
 
 def with_pandas(t):
@@ -145,21 +147,23 @@ def test_an_append_keeps_the_narrow_indices_of_the_existing_files(tmp_path):
 
 
 @pytest.mark.slow
-def test_results_whose_indices_differ_get_the_widest(tmp_path):
+@pytest.mark.parametrize("most", [300, 4000])
+def test_results_whose_categories_differ_get_the_widest_type(most, tmp_path):
     def categories_of(t):
         counts = t.read_all()["count"].to_pylist()
         return pd.DataFrame({"user": pd.Categorical([it for n in counts for it in NAMES[:n]])})
 
-    inputs = {"t": pa.table({"count": [3, 300]})}
+    inputs = {"t": pa.table({"count": [3, most]})}
     options = {"by": "count", "partitions": 8, "workers": 1}
     laminar.map_partitions(categories_of, inputs, out=tmp_path / "out", **options)
     files = [rows for path in tmp_path.glob("out/*.parquet") if len(rows := pq.read_table(path))]
-    assert [rows.field(0).type.index_type for rows in files] == [pa.int16()] * 2
-    assert sorted(pa.concat_tables(files)[0].to_pylist()) == sorted(NAMES[:3] + NAMES[:300])
+    widths = [getattr(rows.field(0).type, "index_type", None) for rows in files]
+    assert widths == [pa.int16() if most == 300 else None] * 2
+    assert sorted(pa.concat_tables(files)[0].to_pylist()) == sorted(NAMES[:3] + NAMES[:most])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("counts", [(3, 300), (300, 3)], ids=str)
+@pytest.mark.parametrize("counts", [(3, 300), (300, 3), (3, 4000), (4000, 3)], ids=str)
 @pytest.mark.parametrize("name", ["user", "renamed"])
 def test_a_generator_can_yield_any_number_of_categories(name, counts):
     def frames(t):
@@ -168,13 +172,6 @@ def test_a_generator_can_yield_any_number_of_categories(name, counts):
     inputs = {"t": pa.table({"user": categorical([0])})}
     result = laminar.map_partitions(frames, inputs, by="user", partitions=1, workers=1)
     assert result.read_all()[name].to_pylist() == NAMES[: counts[0]] + NAMES[: counts[1]]
-
-
-@FORMATS
-@pytest.mark.parametrize(("used", "kept"), [(2000, 2000), (2001, 4000)])
-def test_a_dictionary_stays_whole_if_most_of_it_is_used(used, kept, output_format, tmp_path):
-    path = write(tmp_path / f"part.{output_format}", pa.table({"user": categorical(range(used))}))
-    assert categories(read(path)["user"]) == NAMES[:kept]
 
 
 @pytest.mark.slow
