@@ -41,10 +41,10 @@ COMPRESSED: Final = (".gz", ".zst", ".bz2")
 """What may follow the extension of a text file."""
 
 _NO_DATA: Final = re.compile(
-    r"(readme|licen[cs]e|copying|notice|changelog|citation)([-_.].*)?"
-    r"|(success|done|ready|manifest|makefile|(check|md5|sha\d+)sums?)(\.txt)?"
+    r"(readme|licen[cs]e|copying|notice|changelog|citation\.cff|makefile"
+    r"|success|done|ready|manifest|(check|md5|sha\d+)sums?)(\.txt)?"
     r"|dataset_infos?\.json|thumbs\.db|desktop\.ini|~\$.*|.*_\$folder\$"
-    r"|.*\.(crc|md5|sha\d+|sig|asc|success|done|ready|ok|lock"
+    r"|.*\.(crc|md5|sha\d+|sig|success|done|ready|ok|lock"
     r"|md|rst|html|pdf|png|jpe?g|svg|py|ipynb|sh|sql|toml|ya?ml)",
     re.IGNORECASE,
 )

@@ -86,7 +86,18 @@ def found_in(root, given, kinds=None, **options):
 @pytest.mark.parametrize("given", ["", "*", "**/*"])
 @pytest.mark.parametrize(
     "name",
-    ["b.json", "b.csv.xz", "b.xlsx", "b.zip", "b.ORC", "b.avro", "b.txt", "000000_0", "b.csv.1"],
+    [
+        "b.json",
+        "b.csv.xz",
+        "b.xlsx",
+        "b.zip",
+        "b.ORC",
+        "b.avro",
+        "b.txt",
+        "000000_0",
+        "b.csv.1",
+        "license_plates.json",
+    ],
 )
 def test_a_file_that_may_have_rows_is_refused(tmp_path, name, given):
     write(tmp_path, "a.csv", f"d/{name}")
