@@ -65,7 +65,7 @@ def check_text_uses(
     query: Query, spec: JobSpec, schemas: Mapping[str, pa.Schema], texts: Mapping[str, TextFacts]
 ) -> None:
     """Raise :class:`~laminar.errors.ConfigError` if the query would misread text."""
-    tables = {name: (readable(schema, set()), texts[name]) for name, schema in schemas.items()}
+    tables = {name: (readable(schema), texts[name]) for name, schema in schemas.items()}
     with Database(QueryPlan()) as database:
         sql = query.sql
         try:
@@ -129,10 +129,10 @@ def _with_time_zone(query: Query, schemas: Mapping[str, pa.Schema]) -> QueryPlan
             return plan
     except (SqlError, duckdb.Error) as error:
         why = str(error).partition("\n")[0]
-    tables = {name: readable(schema, set()) for name, schema in schemas.items()}
+    tables = {name: readable(schema) for name, schema in schemas.items()}
     with Database(QueryPlan()) as database, user_code("the query is invalid", query):
-        plan = [node for node, _ in plan_nodes(database.connect, query.sql, tables)]
-    if any(map(_needs_time_zone, plan)):
+        nodes = [node for node, _ in plan_nodes(database.connect, query.sql, tables)]
+    if any(map(_needs_time_zone, nodes)):
         raise ConfigError(
             f"the query needs a time zone, but {why}: name it, as in t AT TIME ZONE "
             "'Europe/Paris', and give each time an offset, as in '2026-01-01 00:00:00+01:00'"

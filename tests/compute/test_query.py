@@ -162,7 +162,7 @@ async def test_a_column_does_not_get_the_type_of_another(compute, tmp_path, sql)
 async def test_a_value_that_duckdb_would_change_is_refused(compute, tmp_path, column):
     inputs = write(tmp_path, k=[1], v=column)
     with pytest.raises(FunctionError, match=r"input 'rows' has a value .*column 'v'"):
-        await compute(Query("from rows"), inputs)
+        await compute(Query("select k, v::varchar as text from rows"), inputs)
 
 
 async def test_an_output_with_duckdbs_types_can_be_appended_to(compute, tmp_path):

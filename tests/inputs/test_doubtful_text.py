@@ -122,6 +122,13 @@ def test_a_query_that_needs_only_the_text_runs(path, use):
     assert sorted(found) == sorted(expected)
 
 
+def test_a_column_is_followed_through_a_recursive_query(path):
+    rows = "select 'a' as x, 1 as n union all select d, n + 1 from r, t where n < 3 and x {}"
+    for end in ("<> '') select max(x) from r", "> '') select n from r"):
+        with pytest.raises(LaminarError, match=REFUSAL):
+            query(f"with recursive r as ({rows.format(end)}", path)
+
+
 def test_a_column_that_is_declared_as_text_is_ordered_so(path):
     csv = CsvOptions(types={"d": "text"})
     assert query("select max(d) from t", path, csv=csv)[0].to_pylist() == [max(DAYS)]

@@ -17,15 +17,13 @@ DAY_NS: Final = 86_400 * 10**9
 _INTERVAL: Final = np.dtype([("months", "i4"), ("days", "i4"), ("nanoseconds", "i8")])
 
 
-def readable(schema: pa.Schema, exact: set[int]) -> pa.Schema:
+def readable(schema: pa.Schema) -> pa.Schema:
     """The schema in which DuckDB gets an input.
 
-    DuckDB truncates durations to microseconds. For the columns with an index in ``exact``, the cast
-    to this schema fails instead.
+    DuckDB would truncate durations to microseconds. The cast to this schema fails instead.
     """
-    names = {schema.field(index).name for index in exact}
 
-    def change(path: tuple[str, ...], field: Field) -> Field:
+    def change(_: tuple[str, ...], field: Field) -> Field:
         kind = field.type
         if pat.is_float16(kind):
             return field.with_type(pa.float32())
@@ -33,7 +31,7 @@ def readable(schema: pa.Schema, exact: set[int]) -> pa.Schema:
             scale = max(0, min(kind.scale, DECIMAL_DIGITS_MAX))
             digits = min(kind.precision - kind.scale + scale, DECIMAL_DIGITS_MAX)
             return field.with_type(pa.decimal128(digits, scale))
-        if kind == pa.duration("ns") and path[0] in names:
+        if kind == pa.duration("ns"):
             return field.with_type(pa.duration("us"))
         return field
 

@@ -127,7 +127,7 @@ class _Tables:
 
     def add(self, name: str, reader: pa.RecordBatchReader) -> None:
         exact = {index for source, index in self._origins if source == name}
-        schema = readable(reader.schema, exact)
+        schema = readable(reader.schema)
         batches = self._converted(name, reader, schema, exact)
         held, size = [], 0
         for batch in batches:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cache
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import pyarrow.types as pat
@@ -34,7 +33,8 @@ _ORDERING: Final = re.compile(
     r"[<>]=?|BETWEEN|(array_|list_)?(min|max|sort)|greatest|least|\w*(median|percentile|quantile)\w*"
 )
 _ARITHMETIC: Final = re.compile(
-    r"[-+*/%]|NEGATIVE|sum|avg|mean|abs|round|(stddev|var)\w*|EXTRACT|date_?(part|trunc|bin)"
+    r"(?i)[-+*/%]|NEGATIVE|sum|avg|mean|abs|round|ceil|floor|trunc|sqrt|pow(er)?|ln|log\d*|corr"
+    r"|(stddev|var|covar|regr)\w*|EXTRACT|date_?(part|trunc|bin|format)|to_char"
 )
 _EQUALITIES: Final = frozenset(
     (*COMPARISONS, *MEMBERSHIP_FUNCTIONS, "IN", "ANYOP", "ALLOP", "nullif", "array_position")
@@ -46,21 +46,32 @@ def check_doubtful_uses(root: rel.Relation, catalog: Catalog) -> None:
     if not any(table.plan.texts.doubts for table in catalog.tables.values()):
         return
     doubts: dict[Expr, tuple[str, str]] = {}
+    recursive: dict[Expr, Sequence[Expr]] = {}
     for relation in rel.walk(root):
-        if table := scanned_table(relation, catalog):
+        if isinstance(relation, rel.Union) and relation.work_table:
+            branches = list(zip(*(branch.columns for branch in relation.branches), strict=True))
+            for columns in (relation.outputs, relation.work_table.columns):
+                recursive.update(zip(columns, branches, strict=False))
+        elif table := scanned_table(relation, catalog):
             for column in relation.columns:
                 if doubt := table.plan.texts.doubts.get(column.name):
                     doubts[column] = (column.name, doubt)
 
-    @cache
-    def doubt_of(value: Expr) -> tuple[str, str] | None:
-        return doubts.get(value) or next(filter(None, map(doubt_of, _sources(value))), None)
-
     for relation in rel.walk(root):
         for use, operands in _uses(relation):
-            found = next(filter(None, map(doubt_of, operands)), None)
+            found = next((doubts[it] for it in _origins(operands, recursive) if it in doubts), None)
             if found and (use != COMPARED or any(_is_typed(peer, catalog) for peer in operands)):
                 raise QueryError(f"invalid query: {refusal(*found, use)}")
+
+
+def _origins(values: Sequence[Expr], recursive: Mapping[Expr, Sequence[Expr]]) -> Iterator[Expr]:
+    """``values`` and all their sources; ``recursive`` has those of recursive queries' columns."""
+    pending, seen = list(values), set(values)
+    while pending:
+        yield (value := pending.pop())
+        sources = [it for it in recursive.get(value) or _sources(value) if it not in seen]
+        seen.update(sources)
+        pending += sources
 
 
 def _sources(value: Expr) -> Sequence[Expr]:

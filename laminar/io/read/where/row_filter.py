@@ -105,7 +105,11 @@ class RowFilter:
 
         Raises :class:`~laminar.errors.InputError` if a value overflows or cannot be cast.
         """
-        rows = pa.Table.from_batches([batch.select(self.columns)]).cast(self._schema)
+        try:
+            rows = pa.Table.from_batches([batch.select(self.columns)]).cast(self._schema)
+        except pa.ArrowInvalid as error:
+            remedy = "filter in the query of `laminar sql`"
+            raise InputError(f"{name}: {_option(self._where)}: {error} ({remedy})") from error
         try:
             if self._bound is None or self._legacy:
                 mask = polars_mask(self._where, rows)
@@ -285,6 +289,8 @@ def time_zone(schema: pa.Schema) -> str:
 
 def _plain_type(kind: Any) -> Any:
     kind = decoded_type(kind)
+    if kind == pa.duration("ns"):  # DuckDB would truncate it, whereas this cast fails
+        return pa.duration("us")
     return pa.float32() if kind == pa.float16() else as_decimal128(physical_type(kind))
 
 

@@ -378,3 +378,11 @@ def test_data_error_is_reported_once_without_losing_a_worker(tmp_path):
         )
     assert seen[-1].losses == ()
     assert matches("try(s::int) = 7", s=["7", "a"]) == 1
+
+
+def test_a_duration_is_not_truncated_to_be_compared():
+    batch = pa.record_batch({"d": pa.array([1000, 2000, 1001], pa.duration("ns"))})
+    row_filter = RowFilter("d > interval 1 microsecond", batch.schema, "t")
+    assert row_filter(batch[:2]) == batch[1:2]
+    with pytest.raises(InputError, match="would lose data"):
+        row_filter(batch)
