@@ -315,8 +315,8 @@ def test_an_input_that_was_read_in_place_is_verified_by_the_resumed_run(job):
 def test_a_newer_manifest_is_refused(job):
     job.stop()
     text = job.manifest.read_bytes()
-    job.manifest.write_bytes(text.replace(b"map 3", b"map 4"))
-    with pytest.raises(NewerFormatError, match="format version 4"):
+    job.manifest.write_bytes(text.replace(b"map 4", b"map 5"))
+    with pytest.raises(NewerFormatError, match="format version 5"):
         job.run()
     job.manifest.write_bytes(text)
     job.run()

@@ -14,7 +14,7 @@ import pytest
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
-from laminar.errors import InputError
+from laminar.errors import InputError, LaminarError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.nested import is_text
 from laminar.io.read import selection
@@ -80,6 +80,16 @@ def amounts(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_job_that_computes_with_such_text_is_told_to_declare_its_type(amounts, read):
+    remedy = "column 'amount' is text.*CsvOptions.types"
+    for reader in BATCH:
+        with pytest.raises(LaminarError, match=remedy):
+            read(reader, amounts, "month > 1 and amount > 9")
+    with pytest.raises(LaminarError, match=remedy):
+        query("select max(amount) from t where month = 3", amounts)
+
+
+@pytest.mark.slow
 def test_a_declared_type_holds_despite_text_in_a_skipped_file(amounts, read):
     csv = CsvOptions(types={"amount": "int64"})
     for reader in BATCH:
@@ -108,7 +118,7 @@ def test_a_resumed_shuffle_of_0_7_keeps_its_types_despite_skipped_text(amounts, 
 def test_a_new_column_of_the_selected_files_may_have_only_nulls(tmp_path):
     write(tmp_path, 1, "csv", {"id": 1})
     write(tmp_path, 2, "csv", {"id": 2, "fee": ""})
-    assert read_as_job(tmp_path, where="month = 2")[1] == [{"id": 2, "fee": "", "month": 2}]
+    assert read_as_job(tmp_path, where="month = 2")[1] == [{"id": 2, "fee": None, "month": 2}]
 
 
 @pytest.mark.sampled

@@ -139,5 +139,5 @@ def test_a_page_or_batch_above_the_memory_limit_is_refused_before_the_run(tmp_pa
 def test_a_condition_that_does_not_fit_inferred_types_names_them(tmp_path):
     (tmp_path / "a.csv").write_text("id,amount\n1,7\n2,007\n")
     given = {"inputs": (str(tmp_path / "a.csv"),), "by": ("id",), "out": tmp_path / "out"}
-    with pytest.raises(ConfigError, match=r"'amount' is string: see `CsvOptions.types`"):
+    with pytest.raises(ConfigError, match=r"'amount' is text.*`CsvOptions.types`"):
         make_plan(JobSpec(**given, reading=InputOptions(where="amount > 2")))
