@@ -8,7 +8,9 @@ import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar import flow
 from laminar.io.dialects import metadata
+from tests.inputs.readers import Stream
 
 SHAPES = [
     lambda label: label,
@@ -59,3 +61,15 @@ def test_the_results_of_a_function_do_not_mix_labels(tmp_path):
 
     with pytest.raises(laminar.LaminarError, match="other class labels in partition 0"):
         laminar.map_batches(classify, pa.table({"k": [0, 1]}), partitions=2, workers=1)
+
+
+def test_a_watched_folder_remembers_its_labels(tmp_path):
+    (folder := tmp_path / "in").mkdir()
+    stream = Stream(flow.folder(folder), tmp_path / "state")
+    for name in "ab":
+        pq.write_table(labelled(["cat", "dog"]), folder / f"{name}.parquet")
+        assert stream.poll().num_rows == 1
+    stream.restart()
+    pq.write_table(labelled(["dog", "cat"]), folder / "c.parquet")
+    with pytest.raises(laminar.InputError, match="other class labels in earlier files"):
+        stream.poll()

@@ -12,6 +12,7 @@ from laminar.errors import InputError, OutputError
 from laminar.io.commit.delta.table import DeltaTable as Target
 from laminar.io.output_options import OutputOptions
 from tests.io.copying import copy
+from tests.io.read.generated import read_as_job
 
 
 @pytest.fixture
@@ -211,3 +212,10 @@ def test_a_path_names_the_same_table_as_for_the_operating_system(path, tmp_path,
     laminar.sql("select k + 1 k from t", {"t": path}, table=f"delta:{path}", replace_rows=True)
     assert query("disk/t", "select k from t") == {"k": [2]}
     assert query("t", "select k from t") == {"k": [100]}
+
+
+def test_a_table_may_have_a_percent_escape_in_its_path(tmp_path):
+    pq.write_table(pa.table({"id": [1]}), tmp_path / "in.parquet")
+    table = tmp_path / "a%20b"
+    copy(tmp_path / "in.parquet", table / "new", table=f"delta:{table}")
+    assert read_as_job(table)[1] == [{"id": 1}]

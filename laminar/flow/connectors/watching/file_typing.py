@@ -15,6 +15,7 @@ from laminar.flow.connectors.kept_types import KeptTypes, extended, holds
 from laminar.flow.connectors.piece_reader import check_columns, inspect_whole, notes_of
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.sources import START_OVER
+from laminar.io.dialects.hugging_face import check_classes, features_of, with_features
 from laminar.io.dialects.variant import unshredded
 from laminar.io.hive import keys_of, recorded_types
 from laminar.io.input_options import InputOptions
@@ -88,6 +89,8 @@ class FileTyping:
             if file.schema is not None or (file.may_grow and not facts.inspected_rows):
                 return Typed(facts, own, notes_of([facts], own))
             if extended(self.kept.schema, own, table) == self.kept.schema:
+                kept = features_of(self.kept.schema)
+                check_classes({"earlier files": kept, file.name: features_of(own)})
                 typed = self._conformed(facts, own)
                 nulls = self._absence_notes(name, facts, absent)
                 return typed._replace(notes=(*typed.notes, *nulls, *new_fields))
@@ -96,7 +99,9 @@ class FileTyping:
             if not self.kept.refresh():
                 others = self._common(file, waiting()) if file.rules.since_0_4 else own
                 before = self.kept.schema
-                self.kept.propose(extended(extended(before, others, table), own, table))
+                features = features_of(others) | features_of(own) | features_of(before)
+                wider = extended(extended(before, others, table), own, table)
+                self.kept.propose(with_features(wider, features))
                 new_fields = _new_field_notes(before, self.kept.schema)
 
     def _absence_notes(self, name: str, facts: FileFacts, absent: Sequence[str]) -> list[str]:
