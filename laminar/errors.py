@@ -355,7 +355,7 @@ class QueryError(JobError):
 
 
 class ExtremeValueError(QueryError):
-    """A value does not fit the fast method for exact sums. The query starts again."""
+    """A value does not fit the fast method for exact sums. The query starts again, once."""
 
 
 class StaleFilterError(QueryError):

@@ -38,7 +38,7 @@ OTHER_PRODUCTS = {
     "to_parquet unit= connection.disconnect ibis.memtable ibis.udf.scalar.pyarrow",
     "pandas": "observed= read_pandas preserve_index= reset_index sort_values to_pandas",
     "pyarrow": "large_string month_day_nano_interval unify_dictionaries",
-    "DataFusion and DuckDB": "arrow_typeof query_table regexp_matches try_cast file_type=",
+    "DataFusion and DuckDB": "query_table regexp_matches try_cast file_type=",
     "Dask and Ray": "--resources Client.upload_file distributed.comm.timeouts.tcp runtime_env",
     "Delta and Iceberg": "convert_to_deltalake remove_orphan_files PYICEBERG_CATALOG__PROD__URI",
     "PostgreSQL": "pg_terminate_backend synchronous_commit",

@@ -18,8 +18,8 @@ RAISED: Final = "laminar: "
 """The prefix of the message of an error that a corrected query raises on purpose."""
 
 EXTREME_VALUE: Final = (
-    "a value in a sliding window is too large or too small for exact sums, so rounding errors of "
-    "earlier rows can remain in frames of a range or of more than 100 rows"
+    "a value in a sliding window is too large or too small for exact sums, except in a frame such "
+    "as 'rows 100 preceding' or shorter; for other frames, scale, round or filter out such values"
 )
 LARGE_SUMS: Final = "integers are so large that their sums need an overflow check in every row"
 """The two messages of an :class:`~laminar.errors.ExtremeValueError`."""
@@ -27,7 +27,6 @@ LARGE_SUMS: Final = "integers are so large that their sums need an overflow chec
 TIME_OUT_OF_RANGE: Final = "a time or a duration does not fit the unit of its type"
 FAR_TRY_CAST: Final = f"{TIME_OUT_OF_RANGE}, in try_cast"
 LOST_FRACTION: Final = "a fraction of a second does not fit the timestamp that it is added to"
-LATE_YEAR: Final = "a time after 2099 needs further rules for daylight saving time"
 
 _TIME_RANGE_ERROR: Final = re.compile(
     r"to Timestamp\(ns.*exceeds the representable|as nanoseconds have to be between"

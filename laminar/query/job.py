@@ -19,7 +19,7 @@ from laminar.query.corrections.faults import Fault
 from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine, check_version
-from laminar.query.engine_errors import FAR_TRY_CAST, LATE_YEAR, LOST_FRACTION, is_time_out_of_range
+from laminar.query.engine_errors import FAR_TRY_CAST, LOST_FRACTION, is_time_out_of_range
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.inputs.store import shared_number
 from laminar.query.inputs.tables import Table, table_of
@@ -69,9 +69,7 @@ class SqlJob:
     def widened_after(self, error: QueryError, *, is_planning: bool = False) -> SqlJob | None:
         """Return the job with the next fallback for times, if one may avoid ``error``."""
         fallback = current = self.session.time_fallback
-        if LATE_YEAR in str(error):
-            fallback |= TimeFallback.LATE_YEARS
-        elif LOST_FRACTION in str(error):
+        if LOST_FRACTION in str(error):
             fallback |= TimeFallback.FRACTIONS
         elif is_time_out_of_range(str(error)):
             fallback |= TimeFallback.FAR_OPERANDS

@@ -1,8 +1,7 @@
 """Converts the value of a SQL parameter to Arrow, and drops nothing in silence."""
 
-import logging
 from collections.abc import ValuesView
-from datetime import datetime, time
+from datetime import datetime, time, timedelta
 from typing import Any
 from uuid import UUID
 
@@ -19,15 +18,20 @@ def to_scalar(name: object, value: Any) -> Any:
             return value
         plain = _plain(value)
         scalar = pa.scalar(plain)
+        if _has_nanoseconds(plain):  # only then, because they cannot hold the year 9999
+            is_time = isinstance(plain, datetime)
+            exact = pa.timestamp("ns", scalar.type.tz) if is_time else pa.duration("ns")
+            scalar = pa.scalar(plain, exact)
     except (pa.ArrowException, OverflowError, TypeError, ValueError) as error:
         raise ConfigError(
             f"parameter ${name} has no SQL type: {error}; pass a number, text, date, time, "
             "decimal, list or pyarrow scalar"
         ) from error
-    if _has_lost_digits(plain, scalar):
-        # Not a finer type: nanoseconds would fail the queries that also read the year 9999.
-        message = "parameter $%s was truncated to %s: pass a pyarrow scalar with a finer type"
-        logging.getLogger(__name__).warning(message, name, scalar.type)
+    if _is_inexact(plain, scalar):
+        raise ConfigError(
+            f"parameter ${name} would lose digits or a time zone as {scalar.type}: give its items "
+            "one type, or pass a pyarrow scalar"
+        )
     return scalar
 
 
@@ -49,14 +53,20 @@ def _plain(value: Any) -> Any:
     return None if type(value).__name__ == "NaTType" else value  # pyarrow makes it the year 1
 
 
-def _has_lost_digits(given: Any, bound: Any) -> bool:
-    """Pyarrow infers microseconds for pandas' times, and a list's type from its first date."""
+def _is_inexact(given: Any, bound: Any) -> bool:
+    """Pyarrow infers microseconds for pandas' times, and a list's type from its first time."""
     if isinstance(given, dict) and isinstance(bound, pa.StructScalar):
-        return any(_has_lost_digits(given.get(key), bound[key]) for key in bound)
+        return any(_is_inexact(given.get(key), bound[key]) for key in bound)
     if isinstance(given, list) and isinstance(bound, pa.ListScalar):
-        return any(map(_has_lost_digits, given, bound))
+        return any(map(_is_inexact, given, bound))
     if isinstance(bound, pa.Date32Scalar):
         return isinstance(given, datetime) and given.time() != time.min
-    if getattr(bound.type, "unit", None) != "us":
-        return False
-    return bool(getattr(given, "nanosecond", 0) or getattr(given, "nanoseconds", 0))
+    is_zoned = getattr(bound.type, "tz", None) is not None
+    if isinstance(given, datetime | time) and (given.tzinfo is not None) != is_zoned:
+        return True
+    return getattr(bound.type, "unit", None) == "us" and _has_nanoseconds(given)
+
+
+def _has_nanoseconds(value: Any) -> bool:
+    is_time = isinstance(value, datetime | timedelta)
+    return is_time and bool(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))

@@ -151,7 +151,7 @@ class QueryProgram:
             )
         else:
             job = replace(self.job, session=session).widened_after(error)
-            note = "read twice: a time needed microseconds, or time zone rules after 2099"
+            note = "read twice: a time needed microseconds"
         if job is None and Fault.CALL_ORDER in (self.plan.faults or ()):
             job = replace(self.job, session=replace(session, saves_user_calls=False))
             note = "restarted with repeated UDF calls: the plan that reuses their results failed"

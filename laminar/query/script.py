@@ -56,8 +56,6 @@ class TimeFallback(Flag):
     """The plan uses microseconds wherever nanoseconds could overflow."""
     FRACTIONS = auto()
     """The plan uses microseconds for a coarser timestamp to which a fraction may be added."""
-    LATE_YEARS = auto()
-    """The plan continues daylight saving time after 2099."""
 
 
 @dataclass(frozen=True, slots=True)

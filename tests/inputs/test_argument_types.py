@@ -1,10 +1,8 @@
 """An option or a parameter keeps its meaning whatever its type, or Laminar reports the change."""
 
 import json
-import logging
 from datetime import date, datetime, timedelta
 from fractions import Fraction
-from unittest import mock
 
 import numpy as np
 import pandas as pd
@@ -58,14 +56,20 @@ TICKS = st.builds(lambda us, ns: us * 1000 + ns, st.integers(-(2**50), 2**50), s
 
 
 @given(st.lists(TICKS, min_size=1), st.sampled_from([None, "UTC", "+05:30"]))
-def test_a_parameter_is_exact_or_logs_a_warning(counts, zone):
+def test_a_parameter_is_exact_or_refused(counts, zone):
     times = [pd.Timestamp(count, tz=zone) for count in counts]
     durations = list(map(pd.Timedelta, counts))
     mixed = [date(2026, 3, 1), datetime.fromisoformat("2026-03-01 05:00")]
-    for value in (times[0], durations[0], times, {"times": times, "durations": durations}, mixed):
-        with mock.patch.object(logging.getLogger(to_scalar.__module__), "warning") as warning:
-            is_exact = to_scalar("value", value).as_py() == value
-        assert is_exact != warning.called
+    for value in (times[0], durations[0]):
+        assert to_scalar("value", value).as_py() == value
+    zones = [datetime.fromisoformat(f"2026-03-01 05:00{offset}") for offset in ("", "+01:00")]
+    fits = not any(count % 1000 for count in counts)
+    nested = [times, {"times": times, "durations": durations}]
+    for value in nested if fits else ():
+        assert to_scalar("value", value).as_py() == value
+    for value in (mixed, zones, zones[1].timetz(), *(() if fits else nested)):
+        with pytest.raises(ConfigError, match="would lose digits or a time zone"):
+            to_scalar("value", value)
 
 
 @pytest.mark.parametrize(
@@ -115,7 +119,9 @@ def test_a_time_of_pandas_combines_with_years_beyond_nanoseconds():
     times = np.array(["1000-01-01", "1970-01-01", "9999-12-31"], "M8[us]")
     rows = pa.table({"k": [0, 1, 2], "at": times})
     clause = 'where year(coalesce("at", $1)) < 2000'
-    assert queried(rows, clause, params=[pd.Timestamp(1)])["k"] == [0, 1]
+    assert queried(rows, clause, params=[pd.Timestamp(1000)])["k"] == [0, 1]
+    with pytest.raises(laminar.QueryError, match="an operand has further digits"):
+        queried(rows, clause, params=[pd.Timestamp(1)])
 
 
 @pytest.mark.slow

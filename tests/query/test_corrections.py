@@ -221,6 +221,9 @@ REFUSED = {
     "select k + k from small union all by name select k + k from small": "give it an alias",
     "select * from unnest({'a': 1})": "cannot check its result: UNNEST of a struct",
     "select array_transform(l, x -> x + 1) from small": "a lambda function is not supported",
+    "select to_timestamp(20260105, '%Y-%m-%d')": "applies no pattern to a number",
+    "select regexp_replace(s, '(a)', '$1_' || s) from small": "has a bare",
+    "select to_timestamp('2026-01-01 00:00:01.5', '%F %T.%f' || left(s, 0)) from small": "use %.f",
     "from small": "start it with SELECT",
 }
 

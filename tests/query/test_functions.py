@@ -21,8 +21,8 @@ OF_PAIRS = ("corr", "covar", "regr_")
 CONSTANTS = {
     "approx_percentile_cont": ", 0.3",
     "approx_percentile_cont_with_weight": ", 0.3",
-    "percentile_cont": ", 0.3",
-    "quantile_cont": ", 0.3",
+    "percentile_cont": ", 0.375",  # DataFusion alone is exact only for such fractions
+    "quantile_cont": ", 0.375",
     "nth_value": ", 2",
     "string_agg": ", ','",
 }

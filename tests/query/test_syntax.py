@@ -119,7 +119,6 @@ IGNORED = {
     f"create view staging.v {VIEW}": "the view is named v",
     f"select 4 where to_timestamp(1767225600, '%s') = {NEW_YEAR}": None,
     f"select 4 where to_timestamp_millis(1767225600000, '%s%3f') = {NEW_YEAR}": None,
-    f"select 4 where to_timestamp(1767225600, '%Y-%m-%d') = {NEW_YEAR}": "counts it from 1970",
     f"select 4 where to_char({NEW_YEAR}, 'n/a') = 'n/a'": "has no field",
     f"select max(a) from lookup where to_char({NEW_YEAR}, if(a = 4, 'none', '%Y')) = 'none'": None,
     f"select 4 where to_char({NEW_YEAR}, '--') = '--'": "has no field",

@@ -15,7 +15,7 @@ class Fault(Enum):
     INNER_ORDER = "the order of a view, CTE or subquery"
     FUNCTION = "a function that DataFusion lacks"
     CONVERSION = "a conversion that DataFusion lacks"
-    LIST_NULLS = "a search in a list that has nulls"
+    LIST_NULLS = "a search in a list that is null or has nulls"
     UNSIGNED = "unsigned integers"
     CAST_ORDER = "a cast that does not keep the order of its values"
     GUARD = "an expression that could fail on rows that are filtered out"

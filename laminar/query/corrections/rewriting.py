@@ -187,12 +187,14 @@ _RULES: Final = (
     # This rule must enclose each copy of a call that the checks for late years have made.
     partial(traversal.apply, zones.restore_session_zone),
     _for_each_node(casts.parse_without_seconds, casts.copy_before_fixed_size),
+    _for_each_node(literals.round_to_single_precision),
     list_nulls.correct_failed_searches,
     # The next three rules add aggregates, comparisons and keys, which the later rules correct.
     lowering.lower_subqueries,
     splitting.split_aggregates,
     nested_order.order_by_ranks,
     _for_each_node(comparisons.correct_comparison),
+    _for_each_node(list_nulls.correct_list_search),
     calls.correct_calls,
     canonical_keys.canonicalize_keys,
     nested_order.order_first_lists,
@@ -248,7 +250,7 @@ def rewrite(
         for first_rule in _FIRST_RULES:
             root = first_rule(root, catalog)
         root = fallback.widen_times(_apply_rules(_TYPE_RULES, root, catalog), catalog)
-        root = late_years.correct_late_years(_apply_rules(_VALUE_RULES, root, catalog), catalog)
+        root = late_years.check_late_years(_apply_rules(_VALUE_RULES, root, catalog), catalog)
         root = _apply_rules(_RULES, root, catalog)
         for rule in _QUERY_RULES:
             root = rule(root, catalog)

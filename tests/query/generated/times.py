@@ -43,6 +43,8 @@ class Case(NamedTuple):
     table: pa.Table
     time_zone: str | None
     expected: list
+    may_be_refused: bool
+    """Whether it may need daylight saving time after 2099."""
 
 
 def to_datetime(time):
@@ -103,7 +105,10 @@ class _Generator:
             expected = [number for number, passes in enumerate(expected) if passes]
         arrays = {name: self.array(name, rows) for name in self.columns}
         table = pa.table({"n": range(len(rows)), **arrays})
-        return Case(text, table, self.rng.choice([None, None, self.zone]), expected)
+        may_be_refused = (
+            self.zone in ("America/New_York", "Australia/Sydney") and self.years[1] > 2099
+        )
+        return Case(text, table, self.rng.choice([None, None, self.zone]), expected, may_be_refused)
 
     def sample(self, unit):
         first, last = self.years

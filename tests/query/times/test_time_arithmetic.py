@@ -1,9 +1,10 @@
-"""Invariant: time arithmetic is exact to the microsecond for the years 1 to 9999."""
+"""Invariant: time arithmetic is exact to the microsecond for the years 1 to 9999, or refused."""
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.errors import QueryError
 from tests.query.generated.times import case_of
 from tests.query.workers import run
 
@@ -24,7 +25,12 @@ def test_generated_arithmetic_equals_python(seed, tmp_path):
             writer.write(case.table)  # Parquet has no seconds
     else:
         pq.write_table(case.table, tmp_path / "t.parquet", row_group_size=3)
-    outcome = run(case.text, {"t": tmp_path}, workers=1, time_zone=case.time_zone)
+    try:
+        outcome = run(case.text, {"t": tmp_path}, workers=1, time_zone=case.time_zone)
+    except QueryError as error:
+        if case.may_be_refused and "not known after 2099" in str(error):
+            return
+        raise
     found, expected = outcome.table[0], case.expected
     if pa.types.is_timestamp(found.type):
         found = found.cast(pa.timestamp("us", found.type.tz)).cast(pa.int64())

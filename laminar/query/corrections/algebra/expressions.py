@@ -24,6 +24,20 @@ Relation: TypeAlias = Any
 COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "IS DISTINCT FROM", "IS NOT DISTINCT FROM")
 
 MEMBERSHIP_FUNCTIONS: Final = ("array_has", "array_contains", "list_has", "list_contains")
+LIST_SEARCHES: Final = (
+    *("array_has_all", "list_has_all", "@>", "<@"),
+    *("array_has_any", "list_has_any", "arrays_overlap"),
+)
+"""The operators that search a list for the items of another."""
+SEARCHES: Final = LIST_SEARCHES + tuple(
+    f"{prefix}_{name}"
+    for prefix in ("array", "list")
+    for name in (
+        *("position", "positions", "indexof", "intersect", "except", "union"),
+        *("remove", "remove_n", "remove_all", "replace", "replace_n", "replace_all"),
+    )
+)
+"""The operators, beside those of :func:`value_and_list`, that match their first two operands."""
 
 _unique_numbers: Final = count()
 

@@ -7,6 +7,7 @@
     id = 'a0eebc99-9c0b-…'         id = CAST(x'a0eebc999c0b…' AS <16 bytes>)
     CAST(id AS VARCHAR)            <the hexadecimal digits of id, with hyphens>
     ts > '2026-03-05 11:30'        ts > '2026-03-05 11:30:00'
+    day = '2026-03-05 23:30-05'    day = '2026-03-05 23:30:00'
     ts + $1                        ts + CAST($1 AS <the type of its value>)
 
 The binder does this, because the rules need the type of every expression, and DataFusion has none
@@ -28,17 +29,41 @@ from laminar.io.nested import is_list, is_text, is_uuid, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.algebra.instants import EPOCH_UNITS, is_instant
-from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS, can_repeat, with_seconds
+from laminar.query.corrections.algebra.instants import EPOCH_UNITS, declared_type, is_instant
+from laminar.query.corrections.algebra.time_texts import (
+    WITH_OFFSET,
+    WITHOUT_SECONDS,
+    can_repeat,
+    with_seconds,
+    without_offset,
+)
 from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.corrections.rules.barriers import fail_if
-from laminar.query.corrections.rules.times.units import COMPARISONS, cast_to, is_time_point
+from laminar.query.corrections.rules.scalars.casts import CASTS
+from laminar.query.corrections.rules.times.units import (
+    COMPARISONS,
+    cast_to,
+    innermost,
+    is_time_point,
+    zone_of,
+)
 
 _CHOICES: Final = ("coalesce", "nullif", "greatest", "least", "make_array")
 _PARSERS: Final = (*EPOCH_UNITS, "to_date", "to_unixtime")
 _TIME_POSITIONS: Final = {"ATTIMEZONE": 0, "date_trunc": 1, "date_part": 1, "date_bin": 2}
 """The operand that each of these operators reads as a timestamp, if it is text."""
+_LOCAL_POSITIONS: Final = {
+    **dict.fromkeys(("to_char", "date_format", "to_date"), (0,)),
+    **dict.fromkeys(("date_trunc", "datetrunc", "date_part", "datepart"), (1,)),
+    **dict.fromkeys(("range", "generate_series"), (0, 1)),
+    "date_bin": (1, 2),
+}
+"""The operands of each function that are local times, if they are text and meet no instant."""
 _UNITS: Final = ("s", "ms", "us", "ns")
+
+_OFFSET_IN_LIST: Final = (
+    "a text in a list has an offset: cast the list to timestamptz[], or unnest it before the cast"
+)
 
 _UUID: Final = "FixedSizeBinary(16)"
 _UUID_DIGITS: Final = "^[0-9a-fA-F]{32}$"
@@ -75,8 +100,17 @@ def _converted(node: Expr, catalog: Catalog) -> Expr:
         results = ex.case_results(node)
         converted = dict(zip(results, _unified(results, catalog), strict=True))
         return node.with_args(converted.get(operand, operand) for operand in node.args)
-    if node.op == "CAST":
-        return _converted_cast(node, catalog)
+    if node.op in CASTS:
+        node = _cast_of_local_time(node, catalog)
+        return _converted_cast(node, catalog) if node.op == "CAST" else node
+    if node.op in _LOCAL_POSITIONS and (node.op != "to_date" or len(node.args) == 1):
+        local = _as_local_times(node.args, catalog)
+        positions = _LOCAL_POSITIONS[node.op]
+        node = node.with_args(
+            (local if n in positions else node.args)[n] for n in range(len(local))
+        )
+    if node.op == "-" and any(pat.is_timestamp(catalog.type_or_null(arg)) for arg in node.args):
+        node = node.with_args(_as_local_times(node.args, catalog))
     if node.op in ("+", "-") and any(operand.op == "PARAMETER" for operand in node.args):
         if any(pat.is_temporal(catalog.type_or_null(operand)) for operand in node.args):
             return node.with_args(_with_type(operand, catalog) for operand in node.args)
@@ -87,6 +121,8 @@ def _converted(node: Expr, catalog: Catalog) -> Expr:
         converted = dict(zip(operands, _unified_with_list(node, *operands, catalog), strict=True))
         return node.with_args(converted[operand] for operand in node.args)
     is_parser = node.op in _PARSERS and len(node.args) == 1
+    if is_parser and node.op in EPOCH_UNITS:
+        node = _refuse_offset(node, catalog)
     position = 0 if is_parser else _TIME_POSITIONS.get(node.op)
     return node.with_args(
         _as_timestamp_text(operand, catalog) if index == position else operand
@@ -102,7 +138,7 @@ def _unified(values: Sequence[Expr], catalog: Catalog, *, are_compared: bool = F
     if has_text and any(map(is_uuid, types)):
         return [_as_uuid(value, catalog) for value in values]
     if has_text and any(map(is_time_point, types)):
-        return [_as_timestamp_text(value, catalog) for value in values]
+        return [_as_timestamp_text(value, catalog) for value in _as_local_times(values, catalog)]
     if time_types and has_text and are_compared:  # the text may have more digits
         time_types.add(pa.time64("ns"))
     if len(time_types) < 2:
@@ -139,6 +175,50 @@ def _unified_with_list(node: Expr, value: Expr, items: Expr, catalog: Catalog) -
             return value, _cast_items(items, _with_unit_of(value_type, item_type), catalog)
         value = cast_to(value, _with_unit_of(item_type, value_type), catalog)
     return value, _with_type(items, catalog)
+
+
+def _as_local_times(values: Sequence[Expr], catalog: Catalog) -> Sequence[Expr]:
+    """Remove the offsets from the texts among ``values``, unless any value is an instant."""
+    types = [catalog.type_or_null(value) for value in values]
+    if not any(map(is_text, types)) or any(map(zone_of, types)):
+        return values
+    known = [value for value, kind in zip(values, types, strict=True) if not pat.is_null(kind)]
+    if any(is_instant(value, catalog) for value in known):
+        return values
+    return [
+        without_offset(value, catalog) if is_text(data_type) else value
+        for value, data_type in zip(values, types, strict=True)
+    ]
+
+
+def _cast_of_local_time(cast: Expr, catalog: Catalog) -> Expr:
+    """Keep the local time of a text that becomes a date, or a timestamp without a zone."""
+    value, *others = cast.args
+    source = catalog.type_or_null(value)
+    if not is_text(innermost(source)) or is_instant(value, catalog):
+        return cast
+    unknown = cast.with_args([ex.cast(ex.NULL, catalog.type_name(source)), *others])
+    target = innermost(catalog.type_or_null(unknown))
+    if not is_time_point(target) or zone_of(target) or declared_type(unknown, catalog):
+        return cast
+    if is_text(source):
+        return cast.with_args([without_offset(value, catalog), *others])
+    lines = ex.call("array_to_string", value, ex.string("\n"))
+    has_offset = ex.call("regexp_like", lines, ex.string(WITH_OFFSET.pattern))
+    return cast.with_args([fail_if(has_offset, _OFFSET_IN_LIST, value), *others])
+
+
+def _refuse_offset(call: Expr, catalog: Catalog) -> Expr:
+    """Fail where ``to_timestamp`` would give a time in UTC the type of a local time."""
+    [text] = call.args
+    if catalog.time_zone or not is_text(catalog.type_or_null(text)) or is_instant(call, catalog):
+        return call
+    if (local := without_offset(text, catalog)) == text or not can_repeat(text, catalog):
+        return call.with_args([local])  # a check would evaluate it again
+    is_utc = ex.call("regexp_like", text, ex.string("([+-]00(:?00)?|UTC)$"))
+    is_shifted = ex.all_of([ex.infix("<>", local, text), ex.negated(is_utc)])
+    message = f"a text in {call.op} has an offset: cast it to timestamptz, or to timestamp"
+    return call.with_args([fail_if(is_shifted, f"{message} for its local time", text)])
 
 
 def _converted_cast(cast: Expr, catalog: Catalog) -> Expr:

@@ -347,7 +347,7 @@ def _is_literal(value: Expr) -> bool:
     if "TRY_CAST" in value.key and "TIMESTAMP" in value.key:  # a rule must check its range
         return False
     if _LATE_YEAR.search(value.key) and re.search("TIMESTAMPTZ|WITH TIME ZONE", value.key):
-        return False  # a rule must correct its summer time
+        return False  # a rule must check its summer time
     return all(node.op in _LITERAL_OPS for node in value.walk())
 
 

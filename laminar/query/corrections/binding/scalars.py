@@ -18,7 +18,7 @@ import pyarrow as pa
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.expressions import Expr, Subquery
-from laminar.query.corrections.algebra.time_texts import WITHOUT_SECONDS
+from laminar.query.corrections.algebra.time_texts import WITH_OFFSET, WITHOUT_SECONDS
 from laminar.query.corrections.binding import syntax
 from laminar.query.corrections.binding.conversions import comparable_rows, with_conversions
 from laminar.query.corrections.binding.functions import bind_function
@@ -47,6 +47,8 @@ _BINARY_OPERATORS: Final = {
     "PGBitwiseXor": "#",
     "PGBitwiseShiftLeft": "<<",
     "PGBitwiseShiftRight": ">>",
+    "AtArrow": "@>",
+    "ArrowAt": "<@",
     "PGRegexMatch": "~",
     "PGRegexIMatch": "~*",
     "PGRegexNotMatch": "!~",
@@ -226,8 +228,10 @@ def _bind_literal(body: Node, scope: Scope) -> Expr | None:
 def _bind_typed_string(body: Node, scope: Scope) -> Expr:
     text = bind({"Value": body["value"]}, scope)
     is_wide = scope.catalog.has_wide_times and variant(body["data_type"])[0] == "Timestamp"
-    lacks_seconds = WITHOUT_SECONDS.match(ex.string_of(text) or "")
-    if is_wide or lacks_seconds:  # a cast can be changed, but a leaf cannot
+    is_misread = any(
+        form.match(ex.string_of(text) or "") for form in (WITHOUT_SECONDS, WITH_OFFSET)
+    )
+    if is_wide or is_misread:  # a cast can be changed, but a leaf cannot
         return cast_to(text, body["data_type"], scope)
     return ex.leaf("TYPEDSTRING", f"({syntax.text_of({'TypedString': body})})")
 

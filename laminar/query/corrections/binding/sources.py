@@ -36,6 +36,7 @@ from laminar.query.corrections.binding.syntax import (
     variant,
 )
 from laminar.query.corrections.faults import Fault, UncheckedError
+from laminar.query.corrections.rules.times.late_years import check_series
 from laminar.query.inputs.tables import FILE_COLUMN, Table
 
 _JOIN_KINDS: Final[dict[str, JoinKind]] = {
@@ -255,6 +256,7 @@ def _bind_table_function(body: Node, scope: Scope) -> BoundRelation:
     name = names_of(body["name"])[-1]
     catalog = scope.catalog
     values = [times.as_series_bound(catalog.inline_parameters(arg), catalog) for arg in arguments]
+    check_series(values, catalog)
     bound = bind_opaque_source(ex.call(name, *values).key, scope)
     declare_like(bound.relation.columns[0], arguments, catalog)
     return bound

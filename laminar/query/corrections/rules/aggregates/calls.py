@@ -19,6 +19,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.min_max import correct_min_max
+from laminar.query.corrections.rules.aggregates.percentiles import correct_percentile, fraction_of
 from laminar.query.corrections.rules.equality.canonical import canonical
 from laminar.query.corrections.rules.scalars.overflow import check_sum
 from laminar.query.corrections.rules.times.arithmetic import is_duration_sum, sum_durations
@@ -67,6 +68,8 @@ def _correct_call(call: Call, is_grouped: bool, compute: Compute, catalog: Catal
 
     if call.name in ("min", "max") and len(call.args) == 1:
         return correct_min_max(call, is_grouped, compute, catalog)
+    if (fraction := fraction_of(call, catalog)) is not None:
+        return correct_percentile(call, fraction, compute, catalog)
     if is_duration_sum(call, catalog):
         return sum_durations(call, compute, catalog)
     if call.name == "sum" and len(call.args) == 1:

@@ -44,10 +44,10 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
         before: INTERVAL '1 day' = INTERVAL '24 hours'
         after:  canonical(INTERVAL '1 day') = canonical(INTERVAL '24 hours')
     """
-    if (operands := ex.value_and_list(node)) and node.op not in catalog.user_functions:
-        value_type, list_type = map(catalog.type_of, operands)
-        if pat.is_floating(value_type) or has_nested_floats(list_type):  # searched by their bits
-            return node.with_args(canonical(operand, catalog) for operand in node.args)
+    if (
+        node.op in ex.SEARCHES or ex.value_and_list(node)
+    ) and node.op not in catalog.user_functions:
+        return _correct_search(node, catalog)
     is_choice = node.op in _CHOICES and len(node.args) > 1
     is_comparison = node.op in (*ex.COMPARISONS, "IN")
     if not (is_choice or is_comparison) or node.op in catalog.user_functions:
@@ -74,6 +74,15 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     if is_choice and catalog.type_of(corrected) != catalog.type_of(node):
         return ex.cast(corrected, catalog.type_name(catalog.type_of(node)))
     return corrected
+
+
+def _correct_search(node: Expr, catalog: Catalog) -> Expr:
+    """Give a search in a list canonical operands, because DataFusion matches floats by bits."""
+    matched, others = node.args[:2], node.args[2:]
+    types = [catalog.type_of(operand) for operand in matched]
+    if not any(pat.is_floating(kind) or has_nested_floats(kind) for kind in types):
+        return node
+    return node.with_args([*(canonical(operand, catalog) for operand in matched), *others])
 
 
 def _needs_canonical_form(data_type: pa.DataType) -> bool:
@@ -109,29 +118,12 @@ def _comparable_floats(operands: Sequence[Expr], catalog: Catalog) -> list[Expr]
 
     DataFusion would round a float to a decimal, and an integer to single precision.
     """
-    in_single_precision = _compares_in_single_precision(operands, catalog)
     comparable = []
     for operand in operands:
         data_type = catalog.type_of(operand)
-        converted = operand
-        if in_single_precision:
-            if operand.op == "NUMBER":
-                converted = ex.cast(operand, "Float32")
-        elif pat.is_decimal(data_type) or pat.is_float32(data_type):
-            converted = ex.cast(operand, "Float64")
-        comparable.append(canonical(converted, catalog))
+        is_narrow = pat.is_decimal(data_type) or pat.is_float32(data_type)
+        comparable.append(canonical(ex.cast(operand, "Float64") if is_narrow else operand, catalog))
     return comparable
-
-
-def _compares_in_single_precision(operands: Sequence[Expr], catalog: Catalog) -> bool:
-    """Whether the operands are 32-bit floats, and literals with a decimal point.
-
-    A literal such as 0.1 means the nearest value of the type that it is compared with.
-    """
-    types = {catalog.type_of(operand) for operand in operands if operand.op != "NUMBER"}
-    if types != {pa.float32()}:
-        return False
-    return all("." in operand.key for operand in operands if operand.op == "NUMBER")
 
 
 def _may_be_nan_or_negative_zero(value: Expr, catalog: Catalog) -> bool:

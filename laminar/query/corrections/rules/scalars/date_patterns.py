@@ -35,8 +35,7 @@ _PLACEHOLDER: Final = (
 """Matches a pattern that is meant to be copied: punctuation, around at most one known word.
 
 Any other letter may be a field of some dialect, so this lists what is accepted."""
-_SEPARATOR: Final = re.compile(r"(?<!%)[-/: ]|%[FTDR+]")
-"""Matches a part of a pattern that no number has."""
+_OFFSET_FIELD: Final = re.compile(r"(?<!%)%([:#]*z|\+)")
 _EPOCH_PATTERNS: Final = {
     **dict.fromkeys(("to_timestamp", "to_timestamp_seconds", "to_unixtime"), ("%s", "%s%.f")),
     "to_timestamp_millis": ("%s%3f",),
@@ -99,29 +98,33 @@ def _check_parser(node: Expr, catalog: Catalog) -> Expr:
     value_type = catalog.type_of(value)
     pattern_texts = [catalog.constant_text(pattern) for pattern in patterns]
     if is_number(value_type):
-        _check_patterns_of_number(node.op, pattern_texts, catalog)
+        _check_patterns_of_number(node.op, pattern_texts)
         return node
+    if node.op == "to_date" and any(map(_OFFSET_FIELD.search, pattern_texts)):
+        _refuse(
+            "to_date with an offset in its pattern is ambiguous: write "
+            "to_timestamp(text, pattern)::date, or remove the offset from the text for its own date"
+        )
     if not pat.is_temporal(value_type) and all(map(_is_foreign, pattern_texts)):
         _refuse(f"{node.op} cannot apply the pattern {pattern_texts[0]!r}: {_REMEDY}")
-    if not any("%f" in text for text in pattern_texts):
+    computed = [pattern for pattern in patterns if not pattern.is_constant]
+    if not computed and not any("%f" in text for text in pattern_texts):
         return node
     catalog.faults.add(Fault.PATTERN)
-    corrected_patterns = map(_correct_fraction_field, patterns, pattern_texts)
-    return node.with_args([value, *corrected_patterns])
+    misread = ex.string("%([:#]*z|[+f])" if node.op == "to_date" else "%f")
+    message = f"a computed pattern of {node.op} has %f or an offset: make it a constant, or use %.f"
+    for pattern in computed:
+        value = fail_if(ex.call("regexp_like", pattern, misread), message, value)
+    return node.with_args([value, *map(_correct_fraction_field, patterns, pattern_texts)])
 
 
-def _check_patterns_of_number(function: str, pattern_texts: list[str], catalog: Catalog) -> None:
+def _check_patterns_of_number(function: str, pattern_texts: list[str]) -> None:
     """DataFusion counts a number from 1970. Refuse a pattern that would read it otherwise.
 
     ``to_timestamp(20260105, '%Y%m%d')`` would be a time in August 1970.
     """
-    message = f"{function} applies no pattern to a number"
-    for text in pattern_texts:
-        if text in _EPOCH_PATTERNS.get(function, ()):
-            return
-        if not _SEPARATOR.search(text):
-            _refuse(f"{message}: cast it to text, or omit the pattern")
-    catalog.notes.append(f"{message}, but counts it from 1970: omit the pattern")
+    if pattern_texts[0] not in _EPOCH_PATTERNS.get(function, ()):
+        _refuse(f"{function} applies no pattern to a number: cast it to text, or omit the pattern")
 
 
 def _correct_fraction_field(pattern: Expr, pattern_text: str) -> Expr:

@@ -1,4 +1,4 @@
-"""Corrects the result of a search in a list that has nulls."""
+"""Corrects the result of a search in a list that is null or has nulls."""
 
 from __future__ import annotations
 
@@ -72,6 +72,27 @@ def _correct_search(node: Expr, catalog: Catalog) -> Expr:
         return ex.call("coalesce", node, ex.case(has_value, ex.FALSE))
     is_found = ex.infix("OR", node, ex.infix("AND", has_null, ex.NULL))
     return ex.infix("AND", is_found, ex.infix("OR", has_value, has_items))
+
+
+def correct_list_search(node: Expr, catalog: Catalog) -> Expr:
+    """Give null for a null list, and ignore null items, as DuckDB does.
+
+    DataFusion gives true or false for a null list if no row of the batch has an item to search::
+
+        before: array_has_all(a, b)
+        after:  CASE WHEN a IS NOT NULL AND b IS NOT NULL
+                THEN array_has_all(a, array_compact(b)) END
+    """
+    if node.op not in ex.LIST_SEARCHES or node.op in catalog.user_functions:
+        return node
+    catalog.type_of(node)  # raises for invalid operands
+    catalog.faults.add(Fault.LIST_NULLS)
+    operands = list(node.args)
+    wanted = 0 if node.op == "<@" else 1
+    if is_list(catalog.type_of(operands[wanted])):
+        operands[wanted] = ex.call("array_compact", operands[wanted])
+    are_known = ex.all_of(ex.postfix("IS NOT NULL", operand) for operand in node.args)
+    return ex.case(are_known, node.with_args(operands))
 
 
 def _has_null(items: Expr, item_type: pa.DataType) -> Expr:

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from decimal import Context, Decimal
 from typing import Any, Final
 
+import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.times.units import innermost
 
 _EXACT: Final = Context(prec=100)
 _EXACT_OPERATIONS: Final = {"+": _EXACT.add, "-": _EXACT.subtract, "*": _EXACT.multiply}
+_COMPARING: Final = (*ex.COMPARISONS, "IN", "nullif", "greatest", "least")
+_SINGLE_MAGNITUDES: Final = (1e-45, 3.4028235e38)
 _DECIMAL128_DIGITS_MAX: Final = 38
 _DECIMAL256_DIGITS_MAX: Final = 76
 
@@ -72,6 +77,48 @@ def compare_as_decimals(node: Expr, catalog: Catalog) -> Expr:
     for position, literal in literals.items():
         operands[position] = ex.cast(ex.string(f"{literal:f}"), common_type)
     return node.with_args(operands)
+
+
+def round_to_single_precision(node: Expr, catalog: Catalog) -> Expr:
+    """Make a literal or parameter such as 0.1 mean the nearest 32-bit float, if it meets one.
+
+    ::
+
+        before: single = ANY([0.1, $1])
+        after:  single = ANY([0.1::FLOAT::DOUBLE, $1::FLOAT::DOUBLE])
+    """
+    is_search = node.op in ex.SEARCHES or ex.value_and_list(node) is not None
+    if not (is_search or node.op in _COMPARING) or node.op in catalog.user_functions:
+        return node
+    compared = node.args[:2] if is_search else node.args
+    if not any(operand.op in ("NUMBER", "PARAMETER", "make_array") for operand in compared):
+        return node
+    types = [innermost(catalog.type_of(operand)) for operand in compared]
+    if pa.float32() not in types:
+        return node
+    rounded = tuple(_rounded(operand, catalog) for operand in compared)
+    if rounded == compared:
+        return node
+    catalog.faults.add(Fault.FLOATS)
+    return node.with_args([*rounded, *node.args[len(compared) :]])
+
+
+def _rounded(value: Expr, catalog: Catalog) -> Expr:
+    if value.op == "make_array":
+        return value.with_args(_rounded(item, catalog) for item in value.args)
+    data_type = catalog.type_of(value)
+    if value.op == "NUMBER" and "." in value.key:
+        numbers = [float(value.key.strip("()"))]
+    elif value.op == "PARAMETER" and data_type in (pa.float64(), pa.list_(pa.float64())):
+        given = catalog.value_of(value)
+        numbers = given if isinstance(given, list) else [given]
+    else:
+        return value
+    low, high = _SINGLE_MAGNITUDES
+    if any(0 < abs(number or 0) < low or high < abs(number or 0) < math.inf for number in numbers):
+        return value  # it would become 0 or infinity
+    double = catalog.type_name(data_type)
+    return ex.cast(ex.cast(value, double.replace("Float64", "Float32")), double)
 
 
 def _common_decimal_type(decimal_types: Sequence[Any], literals: Sequence[Decimal]) -> str | None:

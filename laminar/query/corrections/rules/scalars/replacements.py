@@ -10,9 +10,15 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.barriers import fail_if
 
 _REFERENCE: Final = re.compile(r"\$(\$|\d+|\w+|(?=\\))", re.ASCII)
 """Matches ``$$``, ``$1``, ``$name``, and a dollar sign before a backslash."""
+_BARE_REFERENCE: Final = r"(^|[^$])(\$\$)*\$[0-9A-Za-z_\\]"
+_BARE_DOLLAR: Final = (
+    "a computed replacement of regexp_replace has a bare $: write $$ for a dollar sign, and ${1} "
+    "for a group"
+)
 _GROUP_START: Final = re.compile(r"\\.|(\((?!\?[^P<]))")
 """Captures the parenthesis that opens a capturing group, and skips escaped characters."""
 
@@ -31,6 +37,10 @@ def delimit_group_references(node: Expr, catalog: Catalog) -> Expr:
     if node.op != "regexp_replace" or len(node.args) < 3 or node.op in catalog.user_functions:
         return node
     value, pattern, replacement, *flags = node.args
+    if not replacement.is_constant:
+        catalog.faults.add(Fault.PATTERN)
+        is_bare = ex.call("regexp_like", replacement, ex.string(_BARE_REFERENCE))
+        return fail_if(is_bare, _BARE_DOLLAR, node)
     replacement_text = catalog.constant_text(replacement)
     if "$" not in replacement_text:
         return node

@@ -1,7 +1,7 @@
 """Corrections of dates, timestamps and durations.
 
 - ``zones``: local times and instants that meet a time zone.
-- ``late_years``, ``daylight_saving``: daylight saving time after 2099.
+- ``late_years``: refuses daylight saving time after 2099.
 - ``arithmetic``: sums with intervals, and the fields and sums of durations.
 - ``comparing``: comparisons of different units, and of years.
 - ``limits``: an error instead of a wrong value where a time does not fit its type.

@@ -70,6 +70,11 @@ def cast_to(value: Expr, data_type: pa.DataType, catalog: Catalog) -> Expr:
     return ex.cast(value, catalog.type_name(data_type))
 
 
+def innermost(data_type: Any) -> Any:
+    """Return the type within any number of lists."""
+    return innermost(data_type.value_type) if is_list(data_type) else data_type
+
+
 def element_of(value: Expr, catalog: Catalog) -> Expr:
     """Return a null with the type of the elements of a list, or any other value itself."""
     kind: Any = catalog.type_of(value)

@@ -4,7 +4,7 @@ A row that leaves a sliding frame then leaves no rounding error in :mod:`.sums` 
 
 A double is multiplied by a power of two, the *scale*, and cast to :data:`INT256`. That works only
 for a limited range of magnitudes. Any other value fails the query with ``EXTREME_VALUE``, and the
-query restarts with ``expects_extreme_values``, which avoids fixed point.
+query restarts with ``expects_extreme_values``, which avoids fixed point for short frames.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def is_finite(value: Expr) -> Expr:
 def scale_up(value: Expr, scale: float, magnitudes: MagnitudeRange) -> Expr:
     """Return the double ``value * scale``, or 0 for NaN and infinity.
 
-    A value outside ``magnitudes`` makes the query restart without fixed point.
+    A value outside ``magnitudes`` fails the query with ``EXTREME_VALUE``.
     """
     magnitude = ex.call("abs", value)
     is_nonzero = ex.infix(">", magnitude, double(0))

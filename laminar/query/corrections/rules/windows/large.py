@@ -17,6 +17,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Project, Relation, Window
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.aggregates.percentiles import needs_list
 from laminar.query.corrections.rules.conditions import common_keys, conditions_above, is_movable
 from laminar.query.corrections.rules.isolation import find_recursions
 from laminar.query.corrections.rules.sizes import is_large
@@ -26,8 +27,12 @@ from laminar.query.plan.windows import RANKS, TOP_ROWS_MAX
 
 def distribute_large_windows(root: Relation, catalog: Catalog) -> Relation:
     """Replace aggregates over whole partitions, and global ranks, where the input is large."""
+
+    def is_costly(rows: Window) -> bool:  # a window would repeat a list for each of its values
+        return is_large(rows, catalog) or any(needs_list(call, catalog) for _, call in rows.calls)
+
     windows = [rows for rows in rel.walk(root) if isinstance(rows, Window)]
-    large = {rows for rows in windows if not rows.outer_references and is_large(rows, catalog)}
+    large = {rows for rows in windows if not rows.outer_references and is_costly(rows)}
     if not large:
         return root
     large -= find_recursions(root)

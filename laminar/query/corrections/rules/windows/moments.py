@@ -179,7 +179,7 @@ def _arguments_of_complete_rows(call: Call) -> list[Expr]:
 
 
 def _multiply_checked(left: Expr, right: Expr) -> Expr:
-    """Multiply 256-bit integers. An overflow makes the query restart without fixed point."""
+    """Multiply 256-bit integers. An overflow fails the query with ``EXTREME_VALUE``."""
     estimate = ex.infix("*", ex.cast(left, "Float64"), ex.cast(right, "Float64"))
     overflows = ex.infix(">", ex.call("abs", estimate), double(_PRODUCT_MAX))
     return fail_if(overflows, EXTREME_VALUE, ex.infix("*", left, right))

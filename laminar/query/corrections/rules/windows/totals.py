@@ -28,6 +28,7 @@ from laminar.query.corrections.algebra.relations import (
     Source,
     Union,
 )
+from laminar.query.corrections.rules.aggregates.percentiles import needs_list
 from laminar.query.corrections.rules.optimizer.volatility import stored
 from laminar.query.corrections.rules.sizes import scanned_table
 from laminar.query.corrections.rules.windows.functions import STATISTICS
@@ -35,7 +36,8 @@ from laminar.query.corrections.rules.windows.functions import STATISTICS
 
 def is_total(call: Call, catalog: Catalog) -> bool:
     """Whether a call aggregates its whole partition in any order, by keys that a join can match."""
-    if call.name in catalog.user_functions or not call.name.startswith(STATISTICS):
+    is_statistic = call.name.startswith(STATISTICS) or needs_list(call, catalog)
+    if call.name in catalog.user_functions or not is_statistic:
         return False
     for key_type in map(catalog.type_of, call.partition):
         if pat.is_nested(key_type) or pat.is_dictionary(key_type):

@@ -1,0 +1,171 @@
+"""Invariant: a percentile, search, sliding sum or local time is exact, or is refused."""
+
+import itertools
+import math
+import random
+from datetime import datetime, timedelta
+from fractions import Fraction
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from laminar.errors import QueryError
+from tests.query.workers import assert_same, duckdb_alone, rows_of, run
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def table(tmp_path):
+    def write(**columns):
+        pq.write_table(pa.table(columns), tmp_path / "0.parquet")
+        return {"t": tmp_path}
+
+    return write
+
+
+def percentile(values, fraction):
+    values = sorted(Fraction(value) for value in values if value is not None)
+    if not values:
+        return None
+    position = Fraction(str(fraction)) * (len(values) - 1)
+    low, high = values[math.floor(position)], values[math.ceil(position)]
+    return pytest.approx(float(low + (high - low) * (position % 1)), rel=1e-13)
+
+
+@pytest.mark.parametrize("kind", [int, float])
+@pytest.mark.parametrize("fraction", [0, 0.5, 0.57, 0.95, 0.999999, 0.333333333, 2 / 3])
+def test_a_percentile_has_the_precision_of_a_double(fraction, kind, table):
+    rng = random.Random(str(fraction))
+    groups = [
+        [rng.choice([None, *[kind(rng.uniform(1e8, 1e9))] * 9]) for _ in range(size)]
+        for size in range(1, 32)
+    ]
+    groups.append([None])
+    keys = [key for key, group in enumerate(groups) for _ in group]
+    inputs = table(id=range(len(keys)), k=keys, x=list(itertools.chain(*groups)))
+    text = f"""select percentile_cont({fraction}) within group (order by x), quantile_cont(x, $1),
+        quantile_cont(distinct x, $1), percentile_cont($1) within group (order by x desc), median(x)
+        from t group by k order by k"""
+    opposite = 1 - Fraction(str(fraction))
+    assert rows_of(run(text, inputs, workers=2, params=[fraction]).table) == [
+        (*[percentile(group, fraction)] * 3, percentile(group, opposite), percentile(group, 0.5))
+        for group in groups
+    ]
+    call = f"percentile_cont(x, {fraction}) over (partition by k"
+    text = f"select {call}), {call} order by id rows 3 preceding) from t order by id"
+    assert rows_of(run(text, inputs, workers=2).table) == [
+        (percentile(group, fraction), percentile(group[max(0, row - 3) : row + 1], fraction))
+        for group in groups
+        for row in range(len(group))
+    ]
+
+
+@pytest.mark.parametrize("fraction", [0.5, 0.1, 0.9, 0.1234567])
+def test_a_percentile_of_extreme_values_is_right_or_refused(fraction, table):
+    rng = random.Random(str(fraction))
+    for _ in range(8):
+        extremes = rng.choices([math.nan, math.inf, -math.inf, 1.7e308, -1.7e308], k=2)
+        inputs = table(x=[*extremes, *range(rng.choice([0, 1, 9]))])
+        text = f"select quantile_cont(x, {fraction}) from t"
+        try:
+            found = run(text, inputs, workers=1).table
+        except QueryError as error:
+            assert "filter out such values" in str(error)  # noqa: PT017
+        else:
+            assert_same(found, duckdb_alone(text, inputs), ordered=True)
+
+
+@pytest.mark.parametrize(
+    ("call", "remedy"),
+    [
+        ("sum(x) over (order by id range 1 preceding)", "filter out such values"),
+        ("stddev(x) over (order by id rows 101 preceding)", "filter out such values"),
+        ("quantile_cont(x, 1.0 / 3) over (order by id)", "round the fraction to six decimals"),
+        ("var(distinct x) over (order by id rows 1 preceding)", "use GROUP BY"),
+    ],
+)
+def test_a_frame_without_an_exact_method_is_refused(call, remedy, table):
+    with pytest.raises(QueryError, match=remedy):
+        run(f"select {call} from t", table(id=range(4), x=[1e30, 2, 1, 1]), workers=1)
+
+
+LISTS = [None, [], [1], [1, None], [None], [2, 1]]
+
+
+@pytest.mark.parametrize("kind", [pa.int64(), pa.float32(), pa.string()], ids=str)
+def test_a_search_for_a_list_does_not_depend_on_other_rows(kind, table):
+    pairs = list(itertools.product(LISTS, LISTS))
+    text = """select list_has_all(a, b), array_has_any(a, b), a @> b, a <@ b,
+        array_has_all(a, []), array_has_any([], b) from t order by id"""
+    for rows in (pairs, pairs[:1], pairs[:2], pairs[::6], pairs[:6]):
+        a, b = (pa.array(lists, pa.list_(pa.int64())) for lists in zip(*rows, strict=True))
+        inputs = table(id=range(len(rows)), a=a.cast(pa.list_(kind)), b=b.cast(pa.list_(kind)))
+        assert_same(run(text, inputs, workers=1).table, duckdb_alone(text, inputs), ordered=True)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_float32_is_found_by_its_shortest_text(seed, table):
+    value = round(random.Random(seed).uniform(-9, 9), 3)
+    singles = pa.array([value, np.nextafter(np.float32(value), np.float32(99))], pa.float32())
+    inputs = table(id=[0, 1], x=singles, l=pa.ListArray.from_arrays([0, 1, 2], singles))
+    forms = [
+        *("x = V", "x <= V", "x in (V, 11)", "x between V and V", "nullif(x, V) is null"),
+        *("x = any([V, 11])", "x <= all([V, 11])", "not x <> all([V])", "V = any(l)", "l = [V]"),
+        *("array_has(l, V)", "array_has([V, null], x)", "array_has_any(l, [V])", "l @> [V]"),
+        *("array_position(l, V) is not null", "empty(array_remove(l, V))"),
+        *("not empty(array_intersect(l, [V]))", "array_replace(l, V, 11)[1] = 11"),
+    ]
+    items = [form.replace("V", spelling) for form in forms for spelling in (str(value), "$v")]
+    items += ["x = any($l)", "array_has_all(l, $l)", "l = $l"]
+    text = (
+        f"select {', '.join(f'{item} as c{n}' for n, item in enumerate(items))} from t order by id"
+    )
+    found = run(text, inputs, workers=1, params={"v": value, "l": [value]}).table
+    assert dict(zip(items, found.to_pydict().values(), strict=True)) == {
+        item: [True, False] for item in items
+    }
+
+
+def test_a_number_beyond_float32_is_not_rounded_to_zero_or_infinity(table):
+    inputs = table(x=pa.array([0, math.inf], pa.float32()))
+    text = "select count(*) from t where x in ($1, $2, 1.0e300)"
+    assert rows_of(run(text, inputs, workers=1, params=[1e-60, 1e60]).table) == [(0,)]
+
+
+@pytest.mark.parametrize("zone", [None, "Asia/Tokyo"])
+def test_a_text_with_an_offset_keeps_its_local_time(zone, table):
+    rng = random.Random(1)
+    start = datetime.fromisoformat("2025-12-31")
+    times = [start + timedelta(minutes=rng.randrange(3000)) for _ in range(200)]
+    offsets = ["", "Z", "-05:00", "+14:00", "-1130", "+09", " +02:00", " America/New_York", " CET"]
+    patterns = ["%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M:%S.000", "%Y-%m-%d %H:%M"]
+    texts = [time.strftime(rng.choice(patterns)) + rng.choice(offsets) for time in times]
+    inputs = table(s=texts, ts=times, d=[time.date() for time in times])
+    conditions = [
+        *("s::date = d", "try_cast(s as date) = d", "date(s) = d", "to_date(s) = d", "s = d"),
+        *("s::timestamp = ts", "try_cast(s as timestamp(6)) = ts", "ts in (s)", "s >= ts"),
+        *("hour(s) = hour(ts)", "extract(day from s) = day(d)", "date_trunc('day', s)::date = d"),
+        "last_day(s) = last_day(d)",
+        "date '2026-01-01T23:30:00-05:00' = '2026-01-01' and day($1) = 1",
+    ]
+    text = f"select {', '.join(f'bool_and({condition})' for condition in conditions)} from t"
+    outcome = run(text, inputs, workers=1, time_zone=zone, params=["2026-01-01 23:30-05"])
+    assert dict(zip(conditions, *rows_of(outcome.table), strict=True)) == dict.fromkeys(
+        conditions, True
+    )
+
+
+def test_an_instant_keeps_the_offset_of_a_text(table):
+    inputs = table(s=["2026-01-01T23:30:00-05:00"])
+    text = """select s::timestamptz = s, s = timestamptz '2026-01-02 04:30:00Z',
+        day(s::timestamptz) = 2, day(([s]::timestamptz[])[1]) = 2 from t"""
+    assert rows_of(run(text, inputs, workers=1).table) == [(True,) * 4]
+
+
+@pytest.mark.parametrize("call", ["[s]::date[]", "to_date(s, '%+')", "to_timestamp(s)"])
+def test_an_offset_that_would_move_a_local_time_is_refused(call, table):
+    with pytest.raises(QueryError, match="an offset"):
+        run(f"select {call} from t", table(s=["2026-01-01T23:30:00-05:00"]), workers=1)
