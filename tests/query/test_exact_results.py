@@ -4,6 +4,7 @@ import itertools
 import math
 import random
 from datetime import datetime, timedelta
+from decimal import Decimal
 from fractions import Fraction
 
 import numpy as np
@@ -119,11 +120,13 @@ def test_a_float32_is_found_by_its_shortest_text(seed, table):
         *("not empty(array_intersect(l, [V]))", "array_replace(l, V, 11)[1] = 11"),
     ]
     items = [form.replace("V", spelling) for form in forms for spelling in (str(value), "$v")]
-    items += ["x = any($l)", "array_has_all(l, $l)", "l = $l"]
+    items += ["x = any($l)", "array_has_all(l, $l)", "l = $l", "x = $d", "-x = -$v"]
     text = (
         f"select {', '.join(f'{item} as c{n}' for n, item in enumerate(items))} from t order by id"
     )
-    found = run(text, inputs, workers=1, params={"v": value, "l": [value]}).table
+    found = run(
+        text, inputs, workers=1, params={"v": value, "l": [value], "d": Decimal(str(value))}
+    ).table
     assert dict(zip(items, found.to_pydict().values(), strict=True)) == {
         item: [True, False] for item in items
     }

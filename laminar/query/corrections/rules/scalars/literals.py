@@ -91,7 +91,7 @@ def round_to_single_precision(node: Expr, catalog: Catalog) -> Expr:
     if not (is_search or node.op in _COMPARING) or node.op in catalog.user_functions:
         return node
     compared = node.args[:2] if is_search else node.args
-    if not any(operand.op in ("NUMBER", "PARAMETER", "make_array") for operand in compared):
+    if not any(operand.is_constant or operand.op == "make_array" for operand in compared):
         return node
     types = [innermost(catalog.type_of(operand)) for operand in compared]
     if pa.float32() not in types:
@@ -104,11 +104,13 @@ def round_to_single_precision(node: Expr, catalog: Catalog) -> Expr:
 
 
 def _rounded(value: Expr, catalog: Catalog) -> Expr:
-    if value.op == "make_array":
+    if value.op in ("make_array", "NEGATIVE"):
         return value.with_args(_rounded(item, catalog) for item in value.args)
     data_type = catalog.type_of(value)
     if value.op == "NUMBER" and "." in value.key:
         numbers = [float(value.key.strip("()"))]
+    elif value.op == "PARAMETER" and pat.is_decimal(data_type):
+        numbers, data_type = [float(catalog.value_of(value) or 0)], pa.float64()
     elif value.op == "PARAMETER" and data_type in (pa.float64(), pa.list_(pa.float64())):
         given = catalog.value_of(value)
         numbers = given if isinstance(given, list) else [given]
