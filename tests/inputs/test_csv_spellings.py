@@ -54,7 +54,7 @@ def table_of(random):
             "paid": random.random() < 0.5,
             "word": random.choice(WORDS) if number else "ada",
         }
-        row["price"] = row["price"] if number else Decimal("9.50")
+        row["price"] = row["price"] if number else Decimal("1009.50")
         nulls = {name: None for name in row if number and random.random() < 0.15}
         rows.append({"id": number, **row, **nulls})
     return rows

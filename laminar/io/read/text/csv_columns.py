@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from laminar.io.conversion.exact import is_moment, is_number, text_as
+from laminar.io.conversion.exact import SAFE_DIGITS, is_moment, is_number, plain_digits, text_as
 from laminar.io.input_options import CsvOptions
 from laminar.io.read.plan import Rules
 from laminar.io.read.text.csv_spellings import (
@@ -30,7 +31,6 @@ from laminar.io.read.text.csv_spellings import (
 from laminar.io.read.text.csv_types import (
     ANY_NUMBER,
     DATE_ORDERS,
-    DECIMAL_DIGITS,
     LONG_NUMBER,
     MOMENTS,
     Types,
@@ -43,26 +43,28 @@ from laminar.io.read.text.csv_types import (
 from laminar.io.read.text.csv_values import (
     TYPED_BYTES_MAX,
     any_numbers,
+    booleans,
     has_only_digits,
     iso_moments,
     longest,
     printed_numbers,
-    printing_alike,
     usual_numbers,
 )
 from laminar.support.option_names import spell
 
+PROBED_ROWS: Final = 256
+"""So many rows are tried first, because Arrow takes microseconds to refuse each value."""
+
 _TEXT: Final[Types] = (pa.string(),)
-_IN_ORDER: Final[Types] = tuple(in_order(order, kind) for order in DATE_ORDERS for kind in MOMENTS)
+_NAIVE, _ZONED = MOMENTS[1:4], MOMENTS[4:]
 
 _NUMBER: Final = re.compile(
     r"[-+(\u2212]?([\d.,'\u2019\s]+([eE][-+]?\d+)?|inf\w*|nan)[-)]?", re.IGNORECASE
 )
-_BOOLEANS: Final = ("true", "false")
 _DATE_WITH_POINTS: Final = re.compile(r"\d+\.\d\d?\.\d+")
 _MOMENT: Final = re.compile(r"\d+[-/.]\w+[-/.]\d|[\w ,./-]{5,}\b\d\d(\d\d)?\b")
-_ISO_MOMENT: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:[\d:.]+(Z|[-+][\d:]+)?)?")
-_LONG_NUMBER: Final = r"^-?(0|[1-9]\d{0,17})(\.\d{1,20})?$"
+_ISO_MOMENT: Final = re.compile(r"\d{4}-\d\d-\d\d([ T]\d\d:[\d:.]+(?P<zone>Z|[-+][\d:]+)?)?")
+_LONG_NUMBER: Final = r"^-?(0|[1-9]\d{0,17})(\.\d{0,20})?$"
 
 
 class ColumnTypes:
@@ -134,10 +136,14 @@ class ColumnTypes:
             return among
         if len(first) > TYPED_BYTES_MAX or (among is None and longest(text) > TYPED_BYTES_MAX):
             return _TEXT
-        # Arrow takes microseconds to refuse each of many values, and longer to compile a pattern.
-        probe = _Column(pa.array([first]), self._options, self._mark) if len(text) > 1 else column
-        kinds = probe.possible_types() if among is None else among
-        return tuple(kind for kind in kinds if probe.fits(kind) and column.fits(kind))
+        kinds = column.possible_types()
+        if among is not None:
+            kinds = tuple(kind for kind in among if kind in kinds or pa.types.is_decimal(kind))
+        if len(text) > PROBED_ROWS:
+            kinds = tuple(
+                filter(_Column(text[:PROBED_ROWS], self._options, self._mark).fits, kinds)
+            )
+        return tuple(filter(column.fits, kinds))
 
     def _inferred(self, text: Any, kind: pa.DataType) -> Any | None:
         return _Column(text, self._options, self._mark).values(kind)
@@ -165,43 +171,42 @@ class _Column:
     ) -> None:
         self._text, self._options, self._mark, self._is_declared = text, options, mark, is_declared
         self._moments: dict[str, Any] = {}
-        self._values: dict[tuple[pa.DataType, int], Any | None] = {}
+        self._values: dict[tuple[str, int], Any | None] = {}
 
     @cached_property
     def first(self) -> str | None:
         """The first value that is no null marker."""
-        first: str | None = self._text[0].as_py() if len(self._text) else None
-        if first is None or first.strip(SPACES) != first or first in NULL_MARKERS:
-            values = self._present.drop_null()
-            first = values[0].as_py() if len(values) else None
-        return first
+        first = _first(self._text)
+        is_plain = first is None or (first.strip(SPACES) == first and first not in NULL_MARKERS)
+        return first if is_plain else _first(self._present)
 
     def possible_types(self) -> Types:
         """The candidates for a column that starts like this one, best first."""
         first = self.first or ""
         if _NUMBER.fullmatch(first) and not _DATE_WITH_POINTS.fullmatch(first):
-            kinds = decimals(self._numbers.drop_null()[0].as_py())
-            return (pa.int64(), pa.float64(), *kinds, ANY_NUMBER, LONG_NUMBER, pa.string())
+            number = first if self._has_digits else _first(self._numbers) or ""
+            is_integer = number.strip("-").isdigit()
+            exact = (pa.int64(),) if is_integer else (pa.float64(), *decimals(number.rstrip("-")))
+            return (*exact, ANY_NUMBER, LONG_NUMBER, pa.string())
+        if iso := _ISO_MOMENT.fullmatch(first):
+            return _with_orders(_ZONED if iso["zone"] else _NAIVE if iso[1] else MOMENTS[:4])
         if _MOMENT.match(first):
-            return (*MOMENTS, pa.string(), *_IN_ORDER)
-        return (pa.bool_(), pa.string()) if first.lower() in _BOOLEANS else _TEXT
+            return _with_orders(MOMENTS if ":" in first else MOMENTS[:4])
+        return (pa.bool_(), pa.string()) if first.lower() in ("true", "false") else _TEXT
 
     def fits(self, kind: pa.DataType) -> bool:
         """Whether :meth:`values` has a result."""
-        if kind == LONG_NUMBER and self._has_digits and longest(self._text) <= DECIMAL_DIGITS:
-            kind = ANY_NUMBER if self.fits(ANY_NUMBER) else kind  # which is much cheaper
-        return pa.types.is_string(kind) or self.values(kind) is not None
+        if pa.types.is_string(kind) or (kind in (ANY_NUMBER, LONG_NUMBER) and self._are_short):
+            return True
+        return self.values(kind) is not None
 
     def values(self, kind: pa.DataType) -> Any | None:
         """The column as ``kind``, which may be a placeholder. None if a value would change."""
         order = order_of(kind)
         kind = stands_for(kind) if order else kind
         for spelling in self.spellings(kind, order):
-            key = kind, id(spelling)  # this object keeps each spelling alive
-            if key not in self._values:
-                self._values[key] = _parsed(spelling, kind)
-            if self._values[key] is not None:
-                return self._values[key]
+            if (values := self._parsed(spelling, kind)) is not None:
+                return values
         return None
 
     def spellings(self, kind: pa.DataType, order: str = "") -> Iterator[Any]:
@@ -209,14 +214,18 @@ class _Column:
         if is_number(stands_for(kind)):
             if self._has_digits:
                 yield self._text
-            yield self._numbers
+            if not (self._has_digits and self._are_short):
+                yield self._numbers
         elif pa.types.is_time(kind):
             yield standard_times(self._present)
         elif not is_moment(kind):
+            yield self._text
             yield self._present
         else:
-            if _ISO_MOMENT.fullmatch(self.first or ""):
+            if iso := _ISO_MOMENT.fullmatch(self.first or ""):
                 yield self._text
+                if self._parsed(self._text, pa.timestamp("us", iso["zone"] and "UTC")) is not None:
+                    return
                 yield self._present
             given = self._options.date_order
             if (order := given or order) not in self._moments:
@@ -224,6 +233,22 @@ class _Column:
                     self._present, order, short_years=bool(given)
                 )
             yield self._moments[order]
+
+    def _parsed(self, spelling: Any, kind: pa.DataType) -> Any | None:
+        key = str(kind), id(spelling)  # this object keeps each spelling alive
+        if key not in self._values:
+            self._values[key] = _parsed(spelling, kind)
+        return self._values[key]
+
+    @cached_property
+    def _are_short(self) -> bool:
+        """Whether the values are standard numbers of so few digits that every type keeps them."""
+        digits = plain_digits(self._text) if self._has_digits else None
+        if digits is None or digits.longest > SAFE_DIGITS:
+            return False
+        with suppress(pa.ArrowInvalid):
+            return bool(self._text.cast(pa.float64()))
+        return False
 
     @cached_property
     def _has_digits(self) -> bool:
@@ -239,6 +264,11 @@ class _Column:
         return standard_numbers(self._present, self._mark, thousands, declared=self._is_declared)
 
 
+def _first(text: Any) -> str | None:
+    values = text.drop_null() if len(text) and not text[0].is_valid else text
+    return values[0].as_py() if len(values) else None
+
+
 def _parsed(text: Any, kind: pa.DataType) -> Any | None:
     if kind == ANY_NUMBER:
         return any_numbers(text)
@@ -246,8 +276,9 @@ def _parsed(text: Any, kind: pa.DataType) -> Any | None:
         return None if pc.match_substring_regex(text, _LONG_NUMBER).false_count else text.cast(kind)
     if is_moment(kind):
         return iso_moments(text, kind)
-    return (
-        printing_alike(pc.ascii_lower(text), kind)
-        if kind == pa.bool_()
-        else printed_numbers(text, kind)
-    )
+    return booleans(text) if kind == pa.bool_() else printed_numbers(text, kind)
+
+
+@cache
+def _with_orders(kinds: Types) -> Types:
+    return (*kinds, pa.string(), *(in_order(it, kind) for it in DATE_ORDERS for kind in kinds))

@@ -70,7 +70,7 @@ def hint_for(name: str, text: Any, types: Types, reader: CsvReader) -> Hint:
         return Hint("", "", is_code=True)
     odd = list(islice((value for value in present if not _looks_typed(value)), 2))
     value = odd[0] if odd else _first_untyped(present, reader.types)
-    sample, example = pa.array([value, *_sample(text)]), _example(text, value, reader)
+    sample, example = pa.array([value, *_sample(text)], pa.string()), _example(text, value, reader)
 
     def converts(**changes: Any) -> bool:
         return _has_type(sample, reader.types.with_options(**changes))
@@ -134,7 +134,7 @@ def _has_type(text: Any, types: ColumnTypes) -> bool:
 
 def _first_untyped(values: list[str], types: ColumnTypes) -> str:
     """The value with which the start of the column loses its last type."""
-    text = pa.array(values)
+    text = pa.array(values, pa.string())
     ends = range(1, len(values))
     return values[bisect_left(ends, True, key=lambda end: not _has_type(text[:end], types))]
 

@@ -117,7 +117,7 @@ def _rows(lines: Sequence[str], skipped: int, mark: str, options: CsvOptions) ->
         except csv.Error:  # the reader of the file names the fault
             yield _Row(line, [])
         else:
-            if row.filled:
+            if "".join(row.cells).strip():
                 yield row
 
 
@@ -129,6 +129,8 @@ def _usual_width(rows: Sequence[_Row]) -> int:
 def _title_rows(rows: Sequence[_Row], *, is_expected: bool) -> int:
     """The number of rows above the header. They are narrower, or end with empty cells."""
     width = _usual_width(rows)
+    if rows and rows[0].extent == width:
+        return 0
     extent = max((row.extent for row in rows if len(row.cells) == width), default=0)
     starts = enumerate(rows[:TITLE_LINES_MAX])
     count = next((at for at, row in starts if (len(row.cells), row.extent) == (width, extent)), 0)

@@ -60,8 +60,10 @@ def marks_of(batches: Iterable[pa.RecordBatch], delimiter: str) -> Marks:
     either = frozenset(name for name in fitting if fitting[name] == MARKS and "." in seen[name])
     if certain == {"."}:
         return Marks(".", is_open=False)
-    if certain == {","}:  # between commas, "1,5" may also be a list
-        return Marks(",", either if delimiter == "," else frozenset(), is_open=False)
+    if certain == {","}:
+        # Between commas, "1,5" may also be a list, unlike "1.234,5".
+        has_groups = any(seen[name] == MARKS and fitting[name] == {","} for name in fitting)
+        return Marks(",", either if delimiter == "," and not has_groups else frozenset(), False)
     return Marks("", either if certain or delimiter == ";" else frozenset(), not certain)
 
 

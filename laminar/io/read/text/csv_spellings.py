@@ -76,7 +76,7 @@ def without_markers(text: Any, *, trim: bool) -> Any:
     """Null markers as nulls. With ``trim``, the spaces around values are removed first."""
     if trim:
         text = compute.utf8_trim(text, SPACES)
-    return compute.if_else(compute.is_in(text, pa.array(NULL_MARKERS)), None, text)
+    return compute.if_else(compute.is_in(text, pa.array(NULL_MARKERS, pa.string())), None, text)
 
 
 def standard_numbers(text: Any, mark: str, thousands: str = "", *, declared: bool = False) -> Any:

@@ -63,7 +63,7 @@ def printed_numbers(text: Any, kind: Any) -> Any | None:
     values = usual_numbers(text, kind)
     if values is None:
         values = printing_alike(text, kind)
-    if values is None and kind == pa.float64():
+    if values is None and kind == pa.float64() and not has_only_digits(text):
         others = text.filter(compute.invert(compute.match_substring_regex(text, _SCIENTIFIC)))
         return None if printing_alike(others, kind) is None else text.cast(kind)
     return values
@@ -98,6 +98,14 @@ def any_numbers(text: Any) -> Any | None:
         return doubles(text)
     except pa.ArrowInvalid:
         return None
+
+
+def booleans(text: Any) -> Any | None:
+    """``true`` and ``false`` in any letter case."""
+    lower = pc.ascii_lower(text)
+    values = compute.starts_with(lower, "t")
+    known = compute.index_in(lower, pa.array(["true", "false"], pa.string()))
+    return values if known.null_count == text.null_count else None
 
 
 def iso_moments(text: Any, kind: Any) -> Any | None:

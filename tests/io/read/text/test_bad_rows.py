@@ -48,7 +48,7 @@ def test_report_never_replaces_or_joins_other_data(inputs, tmp_path):
 
 @pytest.mark.slow
 def test_run_writes_the_report_and_dry_run_does_not(tmp_path):
-    (tmp_path / "x.csv").write_text("id,t\n1,a\n2\n3,\n")
+    (tmp_path / "x.csv").write_text('id,t\n1,a\n2\n3,""\n')
     report, out = tmp_path / "bad.jsonl", tmp_path / "out"
     options = {"partition_by": "t", "out": out, "bad_rows": report, "workers": 1}
     assert run_shuffle(tmp_path / "x.csv", dry_run=True, **options).rows == 2
