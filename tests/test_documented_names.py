@@ -35,19 +35,17 @@ LIBRARIES = {*sys.stdlib_module_names, "pyarrow", "duckdb", "polars", "datafusio
 
 OTHER_PRODUCTS = {
     "Ibis": "as_interval as_unit asof_join create_database create_view re_extract read_parquet "
-    "to_parquet unit= connection.disconnect ibis.memtable ibis.udf.scalar.pyarrow",
+    "to_parquet connection.disconnect ibis.memtable ibis.udf.scalar.pyarrow",
     "pandas": "observed= read_pandas preserve_index= reset_index sort_values to_pandas",
     "pyarrow": "large_string month_day_nano_interval unify_dictionaries",
-    "DataFusion and DuckDB": "query_table regexp_matches try_cast file_type=",
+    "DataFusion and DuckDB": "regexp_matches try_cast file_type=",
     "Dask and Ray": "--resources Client.upload_file distributed.comm.timeouts.tcp runtime_env",
     "Delta and Iceberg": "convert_to_deltalake remove_orphan_files PYICEBERG_CATALOG__PROD__URI",
     "PostgreSQL": "pg_terminate_backend synchronous_commit",
     "others": "copy= region= datasets.load_dataset df.repartition RESET_STREAM "
     "STOP_SENDING queued.max.messages.kbytes",
 }
-EXAMPLES = (
-    "day= month= p= run= year= zip= token= batch_id UserId --password benchmarks/results/NAME.json"
-)
+EXAMPLES = "day= month= p= run= zip= token= batch_id UserId --password benchmarks/results/NAME.json"
 """Partition folders and other names that examples make up."""
 EXEMPT = set(" ".join([*OTHER_PRODUCTS.values(), EXAMPLES]).split())
 

@@ -23,13 +23,13 @@ class CsvOptions:
     """The dialect of CSV input. Invalid values raise :class:`~laminar.errors.ConfigError`."""
 
     delimiter: str | None = None
-    """The field delimiter; by default a tab in ``.tsv`` files and otherwise a comma."""
+    """The field delimiter; by default the comma, tab, semicolon or bar that the first lines show."""
     skip_lines: int = 0
-    """Lines to skip before the header or first row."""
+    """Lines to skip before the header or first row. By default, a title is recognised."""
     names: tuple[str, ...] = ()
     """The columns of files without a header."""
     nulls: tuple[str, ...] = ()
-    """Null markers for all columns. By default an empty field is null, except in text columns."""
+    """Null markers for all columns. With any, an empty field in a text column is a string."""
     strict_nulls: bool = False
     """An unquoted empty field or marker is null in every column; a quoted one is a string."""
     types: Mapping[str, str] = field(default_factory=dict)
@@ -37,20 +37,23 @@ class CsvOptions:
     all_text: bool = False
     """Disable type inference: columns not in ``types`` are text."""
     decimal_comma: bool = False
-    """Use a comma as the decimal separator."""
+    """Use a comma as the decimal separator, even if the file does not show it."""
     encoding: str = "utf-8"
     """A Python codec name. UTF-16 with a byte order mark is detected automatically."""
     quote: str = '"'
     """The character that encloses fields; empty if quotes are ordinary text."""
     escape: str = ""
-    """The character that escapes a quote within a quoted field. Spark writes a backslash."""
+    """The character that escapes a quote within a quoted field. Spark writes a backslash.
+
+    The quote itself states that a quoted field may have lines that look like rows.
+    """
     trim: bool | None = None
     """Remove spaces around fields. By default, column names are trimmed, and values are too if the
     header has a space after every delimiter."""
     thousands: str = ""
     """The thousands separator of numbers."""
     date_order: Literal["dmy", "mdy"] | None = None
-    """How to read dates like ``05/01/2026``."""
+    """How to read dates like ``05/01/2026``, and years of two digits (1969 to 2068)."""
 
     def __post_init__(self) -> None:
         if isinstance(self.nulls, Mapping):  # as for pandas; its keys would be the markers

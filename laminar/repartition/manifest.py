@@ -35,7 +35,7 @@ from laminar.repartition.manifest_migration import migrated
 from laminar.repartition.scheduler import Received
 from laminar.support.format_versions import check_version
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 
 FILE_FIELDS: Final = {
     "name": "name",
@@ -51,7 +51,10 @@ _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
 class _Stored(msgspec.Struct):
-    """Format versions 6 and 7, which adds options and stages local files with a suffix.
+    """Format versions 6 to 8.
+
+    Version 7 adds options and stages local files with a suffix. Version 8 may have the ``rules`` of
+    release 0.8.
 
     URIs have no credentials, which may therefore change between runs.
     """

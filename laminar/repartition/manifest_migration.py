@@ -11,7 +11,7 @@ from laminar.support.redaction import without_secrets
 
 
 def migrated(content: dict[str, Any]) -> dict[str, Any]:
-    """The ``content`` of a manifest of any version, in the layout of versions 6 and 7."""
+    """The ``content`` of a manifest of any version, in the layout of versions 6 to 8."""
     version = content["format"]
     if version < 3:
         content = _from_version_2(content)

@@ -62,14 +62,14 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--csv-delimiter",
         metavar="CHAR",
-        help="field delimiter: ';', '|', TAB (default: a comma, or a tab in .tsv files)",
+        help="field delimiter: ';', '|', TAB (default: detected from the first lines)",
     )
     add(
         "--csv-skip",
         type=int,
         default=0,
         metavar="N",
-        help="number of lines to skip before the header",
+        help="number of lines to skip before the header (default: those of a title)",
     )
     add(
         "--csv-names",
@@ -81,12 +81,12 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
         "--csv-null",
         action="append",
         metavar="TEXT",
-        help="null marker, like NA; '' reads empty text fields as null; may be repeated",
+        help="null marker for all columns, in place of the empty field; may be repeated",
     )
     add(
         "--csv-strict-nulls",
         action="store_true",
-        help='read an unquoted empty field as null in text columns too, and "" as an empty string',
+        help="an unquoted empty field or marker is null, and a quoted one is text",
     )
     add(
         "--csv-types",
@@ -98,7 +98,7 @@ def add_input_options(parser: argparse.ArgumentParser) -> None:
     add(
         "--csv-decimal-comma",
         action="store_true",
-        help="parse a comma as the decimal separator, as in 1,5",
+        help="parse a comma as the decimal separator, as in 1,5 (default: detected)",
     )
     add(
         "--csv-encoding",

@@ -147,7 +147,8 @@ def _inspect_csv(
             break
     columns = list(zip(names, scan.types, strict=True))
     if file.rules.since_0_8 and scan.rows:
-        empty = tuple(name for name, types in columns if name in reader.unnamed and not types)
+        unnamed = set(reader.unnamed).difference(stored)
+        empty = tuple(name for name, types in columns if name in unnamed and not types)
         columns = [(name, types) for name, types in columns if name not in empty]
         dialect = replace(dialect, empty_columns=empty)
     schema = pa.schema((name, stands_for((types or [pa.string()])[0])) for name, types in columns)
