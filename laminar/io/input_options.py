@@ -23,7 +23,7 @@ class CsvOptions:
     """The dialect of CSV input. Invalid values raise :class:`~laminar.errors.ConfigError`."""
 
     delimiter: str | None = None
-    """The field delimiter; by default the comma, tab, semicolon or bar that the first lines show."""
+    """The field delimiter; by default the comma, tab, semicolon or bar of the first lines."""
     skip_lines: int = 0
     """Lines to skip before the header or first row. By default, a title is recognised."""
     names: tuple[str, ...] = ()

@@ -286,8 +286,9 @@ def test_explain_shows_the_stages(inputs, no_workers):
 @pytest.mark.slow
 def test_a_late_value_changes_the_type_of_a_csv_column(tmp_path):
     (tmp_path / "t.csv").write_text("k\n" + "1\n" * 3_000_000 + "x\n")
-    result = laminar.sql("select max(k) from t", {"t": tmp_path / "t.csv"}, workers=1).read_all()
-    assert result.column(0).to_pylist() == ["x"]
+    inputs = {"t": tmp_path / "t.csv"}
+    result = laminar.sql("select distinct k from t", inputs, workers=1).read_all()
+    assert sorted(result.column(0).to_pylist()) == ["1", "x"]
 
 
 def test_a_file_that_changes_during_the_query_fails_it(tmp_path):
