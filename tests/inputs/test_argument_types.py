@@ -130,7 +130,7 @@ def test_a_shuffle_keeps_the_trailing_nul_of_a_marker(letters):
     assert shuffled(letters, csv=csv)["v"] == ["NA", "N", "A"]
 
 
-@pytest.mark.parametrize("nulls", ["NA", {"v": "NA"}, (b"NA",), (-999,)])
+@pytest.mark.parametrize("nulls", [{"v": "NA"}, (b"NA",), (-999,)])
 def test_null_markers_must_be_a_list_of_texts(nulls):
     with pytest.raises(ConfigError, match=r"nulls must be a list \(each text\)"):
         CsvOptions(nulls=nulls)

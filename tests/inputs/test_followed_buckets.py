@@ -30,6 +30,7 @@ from tests.inputs.readers import Stream, poll_at_once
 from tests.inputs.test_object_storage import pytestmark
 from tests.inputs.test_watched_changes import name_for
 from tests.interop.test_minio import PASSWORD, STATIC, USER, minio
+from tests.io.read.generated import read_as_job
 from tests.storage.aws_profiles import only_profile
 from tests.storage.relay import RESET, Relay
 
@@ -93,6 +94,21 @@ def test_only_new_content_under_a_known_name_is_read_again(bucket, tmp_path):
     for text, expected in (("1", [1]), ("1", []), ("22", [22]), ("22\n3", [3])):
         bucket.put("a.csv", f"id\n{text}\n")
         assert stream.ids() == expected
+
+
+def test_the_logs_of_spark_and_hudi_are_found_above_a_partition(bucket, tmp_path):
+    for number, name in enumerate(["t/p=a b/0.csv", "t/p=a b/1.csv", "h/p=1/0.csv"]):
+        bucket.put(name, f"id\n{number}\n")
+    bucket.put("t/_spark_metadata/0", 'v1\n{"path": "s3a://lake/t/p=a%20b/1.csv"}')
+    bucket.put("h/.hoodie/hoodie.properties", "hoodie.table.name=h")
+    for path in ("t", "t/p=a%20b", "t/p=a%20b/*.csv", "t/*/*.csv"):
+        assert [row["id"] for row in read_as_job(f"{bucket.uri}/{path}")[1]] == [1]
+    for path in ("h", "h/p=1", "h/p=1/0.csv"):
+        with pytest.raises(InputError, match="belongs to a Hudi table"):
+            read_as_job(f"{bucket.uri}/{path}")
+    for path in ("t/p=a%20b", "h/p=1"):
+        with pytest.raises(InputError, match="has the commit log"):
+            Stream(flow.folder(f"{bucket.uri}/{path}"), tmp_path / "state")
 
 
 def test_objects_are_found_as_by_a_shuffle(bucket, tmp_path, caplog):

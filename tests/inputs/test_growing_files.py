@@ -506,7 +506,7 @@ def test_a_replacement_is_compared_by_its_columns_and_nested_fields():
     replace("b.csv", "id,note\n1,x\n2,x\n")
     with pytest.raises(InputError, match="with other columns"):
         next_run(stream)
-    Path("in/b.csv").rename("in/done/other.txt")
+    Path("in/b.csv").rename("in/done/other.tmp")
     append("b-2.csv", "id,note\n3,x\n")
     assert next_run(stream) == [3]
 

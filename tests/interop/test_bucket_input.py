@@ -57,7 +57,8 @@ def test_iceberg_table(bucket, tmp_path):
     assert read(table.metadata_location)[0].to_pylist() == ROWS.to_pylist()
     with pytest.raises(InputError, match="is an Iceberg table"):
         read(table.location())
-    assert read(f"{table.location()}/data/k=c")[0].to_pylist() == [{"id": 3, "k": "c"}]
+    with pytest.raises(InputError, match="only its catalog knows"):
+        read(f"{table.location()}/data/k=c")
 
 
 def test_the_tables_of_a_context(bucket):
