@@ -12,6 +12,7 @@ from laminar.query import planning
 from laminar.query.distribution import stages
 from laminar.query.job import SqlJob
 from laminar.query.memory import BATCH_EXCESS_MAX, Memory
+from laminar.query.plan import expressions, plain_text
 from laminar.query.plan import operators as ops
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.windows import window_functions
@@ -103,8 +104,14 @@ def test_text_that_a_stage_only_moves_is_not_converted(text, views, kind, tmp_pa
         fetched.extend(field for read in ops.reads(plain) for field in read.schema)
         return plain
 
+    def cast(value, arrow_type):
+        for column in expressions.columns_in(value).columns:
+            fetched.append(pa.field(column.name, pa.string_view()))
+        return expressions.cast(value, arrow_type)
+
     original = builder.with_plain_text
     monkeypatch.setattr(builder, "with_plain_text", with_plain_text)
+    monkeypatch.setattr(plain_text, "cast", cast)
     without_memory(monkeypatch)
     run(text, {"t": write(text_table(random.Random(0)), tmp_path / "t")})
     assert kind in {field.type for field in fetched}

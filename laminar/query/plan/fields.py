@@ -493,10 +493,13 @@ class ArrowType:
     FLOAT32 = 12
     FLOAT64 = 13
     UTF8 = 14
+    BINARY = 15
     DATE32 = 17
     TIMESTAMP = 20
     DECIMAL128 = 24
+    LARGE_BINARY = 31
     LARGE_UTF8 = 32
+    BINARY_VIEW = 34
     UTF8_VIEW = 35
 
 

@@ -21,15 +21,21 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.query.plan import columns, properties, windows
-from laminar.query.plan.expressions import as_column, columns_in
+from laminar.partition.gather import is_view
+from laminar.query.plan import building, columns, properties, windows
+from laminar.query.plan.expressions import as_column, binary, cast, columns_in, identity_projection
 from laminar.query.plan.fields import AggregateExec, ArrowType, Field, Kind, Schema, WindowExpr
+from laminar.query.plan.literals import literal
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Expression, Operator, Plan, Read
 from laminar.query.plan.protobuf import Message
 
 _TYPE_FIELDS: Final[dict[pa.DataType, int]] = {
     pa.string(): ArrowType.UTF8,
     pa.large_string(): ArrowType.LARGE_UTF8,
+    pa.string_view(): ArrowType.UTF8_VIEW,
+    pa.binary(): ArrowType.BINARY,
+    pa.large_binary(): ArrowType.LARGE_BINARY,
+    pa.binary_view(): ArrowType.BINARY_VIEW,
 }
 
 
@@ -63,7 +69,36 @@ def _retyped(plan: Plan, views: Set[int], text: pa.DataType) -> Plan:
     input_views = _input_views(plan, views)
     if input_views is None:
         return plan
-    return plan.with_inputs(_retyped(plan.inputs[0], input_views, text))
+    rows = _retyped(plan.inputs[0], input_views, text)
+    return plan.with_inputs(_copied_views(rows, text) if plan.kind is Kind.SORT else rows)
+
+
+def _copied_views(plan: Plan, text: pa.DataType) -> Plan:
+    """Read the remaining views in their plain form too, and make them from a copy of that.
+
+    A fetched batch is one allocation, which any view into it keeps alive. When a sort concatenates
+    small batches, it would hold the other columns twice, and fail instead of spilling.
+    """
+    if isinstance(plan, Operator) and plan.kind is Kind.PROJECTION:
+        return plan.with_inputs(_copied_views(plan.inputs[0], text))
+    plain_types: dict[pa.DataType, pa.DataType] = {
+        pa.string_view(): text,
+        pa.binary_view(): pa.binary() if text == pa.string() else pa.large_binary(),
+    }
+    if not isinstance(plan, Read) or not any(map(is_view, plan.schema.types)):
+        return plan
+    fields, outputs = list(plan.schema), identity_projection(plan.schema.names)
+    for position, field in enumerate(plan.schema):
+        if is_view(field.type):
+            fields[position] = field.with_type(plain := plain_types[field.type])
+            empty = cast(literal("", pa.string()), _encoded(plain))
+            copy = binary("StringConcat", outputs[position][1], empty)
+            outputs[position] = field.name, cast(copy, _encoded(field.type))
+    return building.project(replace(plan, schema=pa.schema(fields)), outputs)
+
+
+def _encoded(kind: pa.DataType) -> Message:
+    return Message.of((_TYPE_FIELDS[kind], b""))
 
 
 def _input_views(operator: Operator, views: Set[int]) -> Set[int] | None:
@@ -171,7 +206,7 @@ def _plain_schema(schema: pa.Schema, views: Set[int], text: pa.DataType) -> pa.S
 def _plain_message(schema: Message, views: Set[int], text: pa.DataType) -> Message:
     """Like :func:`_plain_schema`, for a serialized schema."""
     fields = schema.messages(Schema.COLUMNS)
-    plain = Message.of((_TYPE_FIELDS[text], b""))
+    plain = _encoded(text)
     for position, field in enumerate(fields):
         if position not in views and field.message(Field.ARROW_TYPE).has(ArrowType.UTF8_VIEW):
             fields[position] = field.replace(Field.ARROW_TYPE, plain)

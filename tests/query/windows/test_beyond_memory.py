@@ -1,4 +1,6 @@
-"""Windows and recursions on an input of ten times the memory limit, with real worker processes."""
+"""Windows and recursions on inputs beyond the memory limit, with real worker processes."""
+
+from hashlib import md5
 
 import numpy as np
 import pyarrow as pa
@@ -8,8 +10,6 @@ import pytest
 
 import laminar
 from laminar.io.memory_budget import MIB
-
-pytestmark = pytest.mark.nightly
 
 LIMIT_BYTES = 64 * MIB
 ROWS = 3_200_000
@@ -38,8 +38,30 @@ def folder(tmp_path_factory):
     return folder
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("text", "expected"), SUMS.items())
 def test_a_query_finishes_on_ten_times_the_limit(text, expected, folder):
     options = {"workers": 2, "threads": 1, "memory_limit_bytes": LIMIT_BYTES}
     result = laminar.sql(f"select sum(c), sum(length(s)) from ({text})", {"t": folder}, **options)
     assert [column[0].as_py() for column in result.read_all()] == [expected, 200 * ROWS]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("function", "key", "expected"),
+    [
+        ("ntile(8)", "md5(id::text)", lambda place: 1 + place // 5000),
+        ("rank()", "arrow_cast(md5(id::text), 'BinaryView')", lambda place: 1 + place),
+    ],
+    ids=["text", "binary"],
+)
+def test_wide_rows_are_ranked_by_a_key_that_is_a_view(function, key, expected, tmp_path):
+    ids = range(40_000)
+    docs = pa.table({"id": ids, "s": [f"{number:09} " * 200 for number in ids]})
+    pq.write_table(docs, tmp_path / "t.parquet", row_group_size=1000)
+    options = {"workers": 1, "threads": 1, "memory_limit_bytes": LIMIT_BYTES}
+    text = f"select *, {function} over (order by {key}) c from t"
+    result = laminar.sql(text, {"t": tmp_path / "t.parquet"}, **options).read_all()
+    order = sorted(ids, key=lambda number: md5(b"%d" % number).hexdigest())
+    ranked = docs.take(order).append_column("c", pa.array(map(expected, ids)))
+    assert result.sort_by("id").cast(ranked.schema).equals(ranked.sort_by("id"))
