@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import uuid
@@ -14,6 +15,7 @@ from urllib.parse import unquote
 import ibis
 import numpy as np
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pyarrow.compute as pc
 import sqlglot
@@ -89,13 +91,27 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         """Further options are those of ``Context.sql``."""
         query, functions = self._compiled(expr, params=params, limit=limit)
         result = self.raw_sql(query, udfs=functions, **kwargs)
-        schema = expr.as_table().schema().to_pyarrow()
+        schema = _exact_schema(expr, result.schema).to_pyarrow()
         batches = (
             _with_schema(batch.slice(start, chunk_size), schema)
             for batch in result
             for start in range(0, len(batch), chunk_size)
         )
         return shared_reader(schema, batches)
+
+    def to_pyarrow(self, expr: ibis.Expr, /, **options: Any) -> Any:
+        """The options are those of :meth:`to_pyarrow_batches`."""
+        self._run_pre_execute_hooks(expr)
+        table = self.to_pyarrow_batches(expr, **options).read_all()
+        return expr.__pyarrow_result__(table, schema=_exact_schema(expr, table.schema))
+
+    def to_polars(self, expr: ibis.Expr, /, **options: Any) -> Any:
+        """The options are those of :meth:`to_pyarrow_batches`."""
+        table = self.to_pyarrow(expr.as_table(), **options)
+        exact = _exact_schema(expr, table.schema)
+        # Ibis converts to the types of an expression, so this one is not run.
+        typed = expr.cast(exact if isinstance(expr, ibis.Table) else exact.types[0])
+        return typed.__polars_result__(pl.from_arrow(table))
 
     def execute(
         self, expr: ibis.Expr, /, *, params: Any = None, limit: Any = None, **kwargs: Any
@@ -107,18 +123,24 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
             if kind.is_interval() and is_day_count_column(table, name):  # Arrow gives DateOffsets
                 days = frame[name].map(lambda offset: offset.days, na_action="ignore")
                 frame[name] = pd.to_timedelta(days, unit="D")
-        return expr.__pandas_result__(frame)
+        return expr.__pandas_result__(frame, schema=_exact_schema(expr, result.schema))
 
     def _compiled(self, expr: ibis.Expr, **options: Any) -> tuple[str, list[Any]]:
         self._register_in_memory_tables(expr)
         query = self.compile(expr.as_table(), **options)
         return query, [*functions_of(expr, query), *self._functions_of_views(query)]
 
-    def _typed(self, expr: ibis.Expr, params: Any = None) -> tuple[str, list[Any]]:
-        """The query for rows that are stored, whose numbers and dates get the types of ``expr``."""
+    def _typed(
+        self, expr: ibis.Expr, params: Any = None, *, is_declared: bool = False
+    ) -> tuple[str, list[Any]]:
+        """The query for rows that are stored, whose numbers and dates get the types of ``expr``.
+
+        Decimals are rounded only if those types are declared.
+        """
         query, functions = self._compiled(expr, params=params)
         planned, items = self.context.schema(query, udfs=functions), []
-        for (name, kind), field in zip(expr.as_table().schema().items(), planned, strict=True):
+        schema = expr.as_table().schema() if is_declared else _exact_schema(expr, planned)
+        for (name, kind), field in zip(schema.items(), planned, strict=True):
             item = sqlglot.column(field.name, quoted=True)
             is_castable = kind.is_numeric() or kind.is_date() or pa.types.is_null(field.type)
             if kind.is_integer():  # its dialect has no small or unsigned ones
@@ -259,7 +281,7 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         table = _as_table(obj)
         if schema is not None:
             table = table.select(*ibis.schema(schema)).cast(schema)
-        self._create("TABLE", name, table, overwrite)
+        self._create("TABLE", name, table, overwrite, is_declared=schema is not None)
         return self.table(name)
 
     @checks_arguments()
@@ -296,10 +318,13 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
         if set(rows.columns) != set(table.columns):
             raise ConfigError(f"the rows for {name!r} must have the columns {table.columns}")
         rows = rows.select(*table.columns).cast(table.schema())
-        self._create("TABLE", name, rows if overwrite else table.union(rows), overwrite=True)
+        rows = rows if overwrite else table.union(rows)
+        self._create("TABLE", name, rows, overwrite=True, is_declared=True)
 
-    def _create(self, kind: str, name: str, table: ibis.Table, overwrite: bool) -> list[Any]:
-        query, functions = self._typed(table)
+    def _create(
+        self, kind: str, name: str, table: ibis.Table, overwrite: bool, *, is_declared: bool = False
+    ) -> list[Any]:
+        query, functions = self._typed(table, is_declared=is_declared)
         verb = "CREATE OR REPLACE" if overwrite else "CREATE"
         self.raw_sql(f"{verb} {kind} {quoted(name)} AS {query}", udfs=functions)
         return functions
@@ -312,6 +337,9 @@ class Backend(SupportsTempTables, Databases, SQLBackend, NoUrl):  # type: ignore
             rows = op.data.to_pyarrow(op.schema)
         self.context.register(op.name, rows)
         weakref.finalize(op, self._unused.append, op.name)
+
+    def _create_cached_table(self, name: str, expr: ibis.Table) -> ibis.Table:
+        return self.create_table(name, expr)
 
     def _drop_cached_table(self, name: str) -> None:
         self._unused.append(name)
@@ -334,6 +362,19 @@ def _ibis_type(field: pa.Field[Any]) -> Any:
     return ibis.schema(map_fields(pa.schema([field]), as_bytes))[field.name]
 
 
+def _exact_schema(expr: ibis.Expr, computed: pa.Schema) -> ibis.Schema:
+    """The types of ``expr``, but the ``computed`` one for a decimal that would lose digits.
+
+    Ibis gives a product, a mean or a root of decimals the scale of its operands.
+    """
+    types = dict(expr.as_table().schema())
+    for (name, kind), field in zip(types.items(), computed, strict=True):
+        scale = math.inf if pa.types.is_floating(field.type) else getattr(field.type, "scale", 0)
+        if kind.is_decimal() and scale > kind.to_pyarrow().scale:
+            types[name] = _ibis_type(field)
+    return ibis.schema(types)
+
+
 def _as_table(data: Any) -> ibis.Table:
     if isinstance(data, pa.RecordBatchReader | pa.RecordBatch):
         data = pa.table(data)
@@ -348,8 +389,6 @@ def _cast(values: Any, kind: pa.DataType) -> Any:
     """Ibis's type decides the digits of a fraction, but a value that is too large is an error."""
     if any(is_uuid(leaf.type) for leaf in leaves([pa.field("", values.type)])):
         return pa.array([_with_uuid_texts(value, kind) for value in values.to_pylist()], kind)
-    if pa.types.is_decimal(kind) and pa.types.is_decimal(values.type):
-        values = pc.round(values, kind.scale, round_mode="half_towards_infinity")
     if pa.types.is_interval(kind) and pa.types.is_integer(values.type):  # a difference of dates
         counts = pc.unique(values).drop_null()
         intervals = pa.array([(0, days, 0) for days in counts.to_pylist()], kind)

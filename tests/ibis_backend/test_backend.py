@@ -138,7 +138,7 @@ CORRECTED = {
     "minute": (lambda _: INDIA.minute(), [30]),
     "date": (lambda _: INDIA.date().cast("string"), ["1970-01-01"]),
     "epoch": (lambda _: ibis.literal(datetime.date(1970, 1, 2)).epoch_seconds(), [86400]),
-    "decimal": (lambda t: (t.n * 2).cast("decimal(9, 1)").mean(), [Decimal("24.7")]),
+    "decimal": (lambda t: (t.n * 2).cast("decimal(9, 1)").mean(), [Decimal("24.66666")]),
 }
 
 

@@ -2,7 +2,7 @@
 
 import itertools
 from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal
 from random import Random
 
 import ibis
@@ -181,6 +181,28 @@ def test_a_cast_of_an_interval_counts_its_unit(connection, seed):
     assert sorted(exact.to_pylist()) == gaps
     with pytest.raises(QueryError, match="fraction of a second"):
         connection.to_pyarrow(rows.select(x=ELAPSED))
+
+
+@seeds(1, 10)
+def test_a_result_keeps_the_digits_of_decimals(connection, seed, tmp_path):
+    random = Random(seed)
+    numbers = sorted(Decimal(random.randrange(100_000)).scaleb(-2) for _ in range(8))
+    rows = connection.create_table("prices", pa.table({"d": numbers}), overwrite=True)
+    squares, result = [number**2 for number in numbers], rows.select(x=_.d * _.d)
+    result.to_parquet(tmp_path / "out")
+    for table in (result, result.cache(), connection.read_parquet(tmp_path / "out")):
+        assert sorted(table.x.to_list()) == squares
+    assert sorted(result.to_pyarrow()["x"].to_pylist()) == squares
+    for found in (result.execute().x, result.x.execute(), result.to_polars()["x"]):
+        assert sorted(found) == squares
+    assert result.x.sum().execute() == result.x.sum().to_polars() == sum(squares)
+    assert rows.d.mean().to_pyarrow().as_py() == sum(numbers) / 8
+    assert rows.d.max().sqrt().execute() == pytest.approx(float(numbers[-1].sqrt()))
+    cents = [square.quantize(Decimal("0.01"), ROUND_HALF_UP) for square in squares]
+    declared = connection.create_table("x", result, schema={"x": "decimal(9, 2)"}, overwrite=True)
+    assert sorted(declared.x.to_list()) == cents
+    small = result.filter(_.x < 999).x.round(2)
+    assert sorted(small.to_list()) == [cent for cent in cents if cent < 999]
 
 
 @pytest.mark.parametrize("kind", ["parquet", "delta", "csv"])
