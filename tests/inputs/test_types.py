@@ -241,6 +241,17 @@ def test_a_column_that_is_empty_at_first_is_not_text_in_silence(tmp_path, caplog
     assert "column 'v' is compared and sorted as text" in caplog.text
 
 
+@pytest.mark.parametrize("values", [("9", "10"), ("05/01/2026", "02/03/2026"), ("9 kg", "10 kg")])
+def test_a_column_that_is_empty_at_first_is_not_ordered_as_text(tmp_path, values):
+    put(folder := tmp_path / "in", "a.csv", "id,v\n1,\n")
+    outputs = Outputs(ordered=frozenset("v"))
+    stream = Stream(flow.folder(folder), tmp_path / "state", outputs=outputs)
+    assert stream.ids() == [1]
+    put(folder, "b.csv", "id,v\n2,{}\n3,{}\n".format(*values))
+    with pytest.raises(InputError, match=r"b\.csv: column 'v' .* cannot be ordered"):
+        stream.poll()
+
+
 def test_the_note_on_a_text_column_names_the_value_that_makes_it_text(tmp_path):
     put(tmp_path, "a.csv", "id,v\n" + "1,7\n" * 20_000 + "2,?\n")
     assert read_as_job(tmp_path)[2][0].endswith("line 20,002 has '?')")

@@ -23,7 +23,7 @@ from laminar.flow.connectors.source_context import FIRST_RUN, Outputs
 from laminar.flow.connectors.time_index import HELD_BYTES_MAX, earliest_of_pieces
 from laminar.io.input_options import InputOptions
 from laminar.io.memory_budget import STREAM_LIMIT_BYTES
-from laminar.io.read.dataset import split_of, unify
+from laminar.io.read.dataset import doubtful_columns, split_of, unify
 from laminar.io.read.discovery import find_sources
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.globs import WILDCARD
@@ -63,6 +63,8 @@ def plan_files(
     facts = inspect_all(sources, inspect, options.bad_rows)
     facts = unify(facts, table, options.folder_types, columns or (), texts=texts)
     check_columns(columns, facts[0].schema, facts[0].source.name)
+    if rules.since_0_8:
+        outputs.check_unordered(without_secrets(inputs[0]), doubtful_columns(facts))
     schema, notes = reconcile(facts, options.select, memory_limit_bytes=STREAM_LIMIT_BYTES)
     for note in (*kinds.notes, *notes, *notes_of(facts, schema)):
         _log.warning("%s", without_secrets(note))

@@ -7,6 +7,7 @@ source delegates.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -18,8 +19,9 @@ import pyarrow as pa
 from laminar.checkpoint.inspection import records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
-from laminar.errors import AlreadyExistsError
+from laminar.errors import AlreadyExistsError, InputError
 from laminar.flow.connectors.sources import EventTimes
+from laminar.io.read.doubts import ORDERED, refusal
 from laminar.io.read.plan import Rules
 from laminar.state.snapshot import Json
 from laminar.storage.store import Store
@@ -52,6 +54,17 @@ class Outputs(NamedTuple):
     """See :attr:`.EventTimes.columns`."""
     excluded: dict[str, list[str]] | None = None
     """By watched folder, the subfolders that any run has written to. Planning adds to it."""
+    ordered: frozenset[str] = frozenset()
+    """The columns that a step orders by. A function in between may have converted them."""
+    conditions: str = ""
+    """The printed expressions of the filters that the rows reach."""
+
+    def check_unordered(self, file: str, doubts: Mapping[str, str]) -> None:
+        """Raise :class:`~laminar.errors.InputError` if a step orders one of these columns."""
+        for name, doubt in doubts.items():
+            comparison = rf"\({re.escape(name)} [<>]| [<>]=? {re.escape(name)}\)"
+            if name in self.ordered or re.search(comparison, self.conditions):
+                raise InputError(f"{file}: {refusal(name, doubt, ORDERED)}")
 
 
 class FirstRun(NamedTuple):

@@ -7,12 +7,15 @@ from contextlib import suppress
 from itertools import chain
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from laminar.errors import OutputError
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.table_sink import TableSink
 from laminar.flow.execution_plan import Branch, Plan, SourceStage, Stage
+from laminar.flow.operators.aggregates import Aggregates
+from laminar.flow.operators.ranking import Ranking
 from laminar.flow.runtime.folder_clock import event_times_of, folder_branches
 from laminar.flow.staging.delta_sink import KeyedDeltaSink
 from laminar.flow.staging.sink import StagedSink
@@ -53,6 +56,8 @@ def outputs_by_source(
             needs_order=needs_order,
             has_one_reader=plan.has_one_reader(source),
             time_columns=times.columns if times else (),
+            ordered=_ordered_columns(stages),
+            conditions=_conditions([source, *stages]),
         )
     return outputs
 
@@ -93,6 +98,25 @@ def _downstream(plan: Plan, source: SourceStage) -> list[Stage]:
             links.update(stage.output_links)
             stages.append(stage)
     return stages
+
+
+def _ordered_columns(stages: list[Stage]) -> frozenset[str]:
+    names: set[str | None] = set()
+    for stage in reversed(stages):
+        match stage.reduction:
+            case Aggregates(columns=columns):
+                for name, source, function in columns:
+                    is_passed_on = function in ("first", "last") and name in names
+                    if is_passed_on or function in ("min", "max"):
+                        names.add(source)
+            case Ranking(order=order):
+                names.update(dict(order))
+    return frozenset(filter(None, names))
+
+
+def _conditions(stages: list[SourceStage | Stage]) -> str:
+    functions = (it for stage in stages for branch in stage.outputs for it in branch.functions)
+    return " ".join(str(it) for it in functions if isinstance(it, pc.Expression))
 
 
 def _is_filtered(source: SourceStage, stages: list[Stage]) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -21,7 +21,7 @@ from laminar.io.hive import keys_of, recorded_types
 from laminar.io.input_options import InputOptions
 from laminar.io.location import below
 from laminar.io.nested import Field, is_text, paths_of
-from laminar.io.read.dataset import unify
+from laminar.io.read.dataset import doubtful_columns, unify
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.inspection import inspect_all
 from laminar.io.read.letter_case import with_common_names
@@ -192,6 +192,8 @@ class FileTyping:
         texts = {*self.text_keys, *(field.name for field in stored if is_text(field.type))}
         types = dict.fromkeys(folders & texts, "text") | dict(options.folder_types)
         inferred = without(stored, keys)  # a folder such as zip=007 must not become a number
+        if rules.since_0_8:  # unified facts have no doubt about a column that is kept as text
+            self.outputs.check_unordered(first.source.name, doubtful_columns([first]))
         return unify(facts, inferred, types, self.columns or (), texts=self.outputs.texts)
 
     def _stored(self) -> pa.Schema:
@@ -201,8 +203,14 @@ class FileTyping:
     def _conformed(self, facts: FileFacts, own: pa.Schema) -> Typed:
         """A job of an earlier release keeps the types of each file, and only gets the notes."""
         converts, notes = facts.source.rules.since_0_4, list(notes_of([facts], own))
+        doubts = _texts_with_typed_values(facts, own, self.options)
+        if facts.source.rules.since_0_8:
+            self.outputs.check_unordered(facts.source.name, doubts)
         if converts:
-            notes += _text_notes(facts, own, self.options)
+            notes += (
+                f"column {name!r} is compared and sorted as text. {doubt}"
+                for name, doubt in doubts.items()
+            )
         fields: list[Field] = []
         for kept in self.kept.schema:
             if (position := own.get_field_index(kept.name)) < 0:
@@ -243,15 +251,16 @@ def _new_field_notes(before: pa.Schema, after: pa.Schema) -> tuple[str, ...]:
     return (note,)
 
 
-def _text_notes(facts: FileFacts, own: pa.Schema, options: InputOptions) -> Iterator[str]:
-    """On CSV columns that are text, although their values in this file are not."""
+def _texts_with_typed_values(
+    facts: FileFacts, own: pa.Schema, options: InputOptions
+) -> dict[str, str]:
+    """The CSV columns that are text although their values in this file are not, with a remedy."""
     texts = {field.name for field in own if is_text(field.type)} - options.csv.types.keys()
-    for name, types in zip(facts.schema.names, facts.fitting, strict=False):
-        if name in texts and types and not is_text(types[0]):
-            yield (
-                f"column {name!r} is compared and sorted as text, because it was text or empty in "
-                f"the first files: to change that, declare its type and {START_OVER}"
-            )
+    return {
+        name: f"It was text or empty in the first files: declare its type and {START_OVER}"
+        for name, types in zip(facts.schema.names, facts.fitting, strict=False)
+        if name in texts and types and not is_text(types[0])
+    }
 
 
 def _comparable(facts: FileFacts) -> FileFacts:
