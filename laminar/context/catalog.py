@@ -30,6 +30,8 @@ class CatalogEntry:
     """The directory that the paths are relative to; ``None`` if all paths are absolute."""
     declared_types: Mapping[str, pa.DataType] = field(default_factory=dict)
     """The types of the columns that hold a TIMESTAMPTZ, which has no zone in the files."""
+    doubts: Mapping[str, str] = field(default_factory=dict)
+    """The columns that are copies of :mod:`doubtful <laminar.io.read.doubts>` text."""
 
     @classmethod
     def of_input(cls, named_input: NamedInput) -> CatalogEntry:

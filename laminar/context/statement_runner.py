@@ -121,7 +121,7 @@ class StatementRunner:
 
     def materialize(self, name: str, query: str) -> CatalogEntry:
         """Run ``query`` into the context's storage, and return its files as the table ``name``."""
-        declared_types = {}
+        declared_types, doubts = {}, {}
 
         def write(folder: str) -> Summary:
             job = self._job_for(query)
@@ -130,11 +130,12 @@ class StatementRunner:
             plan = self._plan(replace(job, spec=spec, writes_files=False))
             columns = zip(plan.schema.names, plan.declared_types, strict=False)
             declared_types.update({column: kind for column, kind in columns if kind is not None})
+            doubts.update({plan.schema.names[place]: it for place, it in plan.doubts.items()})
             job = replace(job, spec=_with_lossless_format(spec, plan.schema), writes_files=True)
             return self._job_runner.run_query(job, plan, self._monitor)
 
         table, _ = self._storage.create_table(name, self._staging, write)
-        return CatalogEntry(table, "table", declared_types=declared_types)
+        return CatalogEntry(table, "table", declared_types=declared_types, doubts=doubts)
 
     # -- CREATE ----------------------------------------------------------------------------
 
@@ -269,7 +270,7 @@ class StatementRunner:
         """Build the job of ``query``, which depends only on the views and entries that it names."""
         view_statements = tuple(self.catalog.views.needed_by(query).values())
         inputs = []
-        declared_types = {}
+        declared_types, doubts = {}, {}
         sources = list(self._job.spec.inputs)
         for name, named_input in self._inputs.items():
             if self._is_from_catalog(name):
@@ -277,11 +278,12 @@ class StatementRunner:
                     continue
                 self.catalog.entries[name].check_working_directory()
                 declared_types[name] = self.catalog.entries[name].declared_types
+                doubts[name] = self.catalog.entries[name].doubts
             inputs.append(named_input)
             sources += named_input.sources[:1]
         distinct_sources = tuple(dict.fromkeys(sources))
         spec = replace(self._job.spec, inputs=distinct_sources).with_inputs(tuple(inputs))
-        session = replace(self._job.session, declared_types=declared_types)
+        session = replace(self._job.session, declared_types=declared_types, doubts=doubts)
         return replace(self._job, text=query, views=view_statements, spec=spec, session=session)
 
     def _plan(self, job: SqlJob) -> QueryPlan:

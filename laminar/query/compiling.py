@@ -62,6 +62,7 @@ class Compiled:
     passed_columns: dict[int, PassedColumn] = field(default_factory=dict)
     row_bytes: float = 0
     """See :attr:`Rewritten.row_bytes`."""
+    doubts: Mapping[int, str] = field(default_factory=dict)
 
 
 class _PlanningError(Exception):
@@ -206,6 +207,7 @@ def _with_findings(compiled: Compiled, rewritten: Rewritten) -> Compiled:
         declared_types=rewritten.declared_types,
         passed_columns=rewritten.passed_columns,
         row_bytes=rewritten.row_bytes,
+        doubts=rewritten.doubts,
     )
 
 

@@ -121,6 +121,8 @@ class QueryPlan:
     """The faults that the script corrects, or None if it is the user's text."""
     declared_types: tuple[pa.DataType | None, ...] = ()
     """For each column of the result that holds instants without a zone, its type with the zone."""
+    doubts: Mapping[int, str] = field(default_factory=dict)
+    """By position, the result's columns that are :mod:`doubtful <laminar.io.read.doubts>`."""
     row_bytes: float = 0
     """The estimated size of the widest rows, for which stages lower ``batch_rows``."""
     stored_partitions: int = 1

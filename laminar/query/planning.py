@@ -344,6 +344,7 @@ def _plan_with_tables(
         script=compiled.script,
         session=engine.session,
         declared_types=compiled.declared_types,
+        doubts=compiled.doubts,
         faults=compiled.faults,
         row_bytes=compiled.row_bytes + job.session.function_value_bytes,
     )

@@ -73,6 +73,8 @@ class Session:
     """The size of the values of a Python function, if an earlier run has found them wide."""
     declared_types: Mapping[str, Mapping[str, pa.DataType]] = field(default_factory=dict)
     """By table and column, the types of the instants that a context has stored without a zone."""
+    doubts: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    """By table and column, the doubts about the CSV text that a context has stored."""
 
     @classmethod
     def of(cls, params: Parameters | None, time_zone: str | None) -> Session:

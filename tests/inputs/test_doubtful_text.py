@@ -6,10 +6,12 @@ from random import Random
 
 import duckdb
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 
 import laminar
+from laminar import flow
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.request.spec import JobSpec
@@ -45,6 +47,8 @@ SOURCES = [
     "(select id, s, (array_agg(d))[1] as d from t group by id, s) t",
     "(select id, s, x.v as d from (select id, s, {'v': d} as x from t) u) t",
     "(select distinct * from t) t",
+    "(select id, s, lower(trim(d)) as d from t) t",
+    "(select id, s, upper(rtrim(ltrim(d), ' ')) as d from t) t",
 ]
 MISUSES = [
     "select id from {} order by d",
@@ -127,6 +131,50 @@ def test_a_column_is_followed_through_a_recursive_query(path):
     for end in ("<> '') select max(x) from r", "> '') select n from r"):
         with pytest.raises(LaminarError, match=REFUSAL):
             query(f"with recursive r as ({rows.format(end)}", path)
+
+
+def test_a_stored_copy_keeps_the_doubt(path):
+    with laminar.Context({"t": path}, workers=1) as context:
+        context.sql("create table a as select s, d as e from t")
+        context.sql("create materialized view b as select e as d, s from a")
+        with pytest.raises(LaminarError, match=REFUSAL):
+            context.sql("select max(d) from b")
+        found = context.sql("select d from b order by s").read_all()
+        assert found["d"].to_pylist() == DAYS
+
+
+ORDERING_STEPS = {
+    "max": lambda rows, name: rows.key_by("id").at_end().aggregate(x=(name, "max")),
+    "top": lambda rows, name: rows.key_by("id").at_end().top(1, name),
+    "top of last": lambda rows, name: (
+        (rows.key_by("id").at_end().aggregate(x=(name, "last"))).key_by("id").at_end().top(1, "x")
+    ),
+    "greater": lambda rows, name: rows.filter(pc.field(name) >= "0"),
+    "less": lambda rows, name: rows.filter(~(pc.scalar("z") < pc.field(name))),
+}
+
+
+def run_stream(stream, folder):
+    job = stream.write(flow.parquet(folder / "out"))
+    flow.run(job, store=folder / "store", workers=1, available_now=True)
+
+
+@pytest.mark.parametrize("source", [flow.files, flow.folder])
+@pytest.mark.parametrize("step", ORDERING_STEPS.values(), ids=ORDERING_STEPS)
+def test_a_stream_does_not_order_a_doubtful_column(path, tmp_path_factory, source, step):
+    with pytest.raises(LaminarError, match=REFUSAL):
+        run_stream(step(flow.read(source(path.parent)), "d"), tmp_path_factory.mktemp("job"))
+
+
+@pytest.mark.parametrize("source", [flow.files, flow.folder])
+def test_a_stream_copies_a_doubtful_column_and_orders_declared_text(path, tmp_path_factory, source):
+    rows, folder = flow.read(source(path.parent)), tmp_path_factory.mktemp("job")
+    declared = flow.read(source(path.parent, csv=CsvOptions(types={"d": "text"})))
+    greater = ORDERING_STEPS["greater"]
+    run_stream(greater(rows.filter(pc.field("d") != ""), "s"), folder / "copied")
+    run_stream(greater(declared, "d"), folder / "declared")
+    for job in folder.iterdir():
+        assert pq.read_table(job / "out").sort_by("id")["d"].to_pylist() == DAYS
 
 
 def test_a_column_that_is_declared_as_text_is_ordered_so(path):

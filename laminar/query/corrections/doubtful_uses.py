@@ -26,8 +26,9 @@ from laminar.query.corrections.rules.sizes import scanned_table
 _CHOICE: Final = re.compile(
     r"(?i)UNION|NESTED|ARRAY|TUPLE|DICTIONARY|ACCESS|coalesce|ifnull|nvl2?|unnest\w*|get_field"
     r"|(named_)?struct|make_(array|list)|(array|list)_(element|extract|distinct|slice|concat)"
+    r"|[blr]?trim|lower|upper"
 )
-"""The operators whose result has values of their arguments."""
+"""The operators whose result has values of their arguments, apart from padding and case."""
 _PICK: Final = re.compile(r"(any|first|last|nth)_value|lag|lead|array_agg")
 _ORDERING: Final = re.compile(
     r"[<>]=?|BETWEEN|(array_|list_)?(min|max|sort)|greatest|least|\w*(median|percentile|quantile)\w*"
@@ -41,10 +42,13 @@ _EQUALITIES: Final = frozenset(
 )
 
 
-def check_doubtful_uses(root: rel.Relation, catalog: Catalog) -> None:
-    """Raise :class:`~laminar.errors.QueryError` for such a use in the bound query."""
+def check_doubtful_uses(root: rel.Relation, catalog: Catalog) -> dict[int, str]:
+    """Raise :class:`~laminar.errors.QueryError` for such a use in the bound query.
+
+    Returns the doubts about the columns of the result, by position.
+    """
     if not any(table.plan.texts.doubts for table in catalog.tables.values()):
-        return
+        return {}
     doubts: dict[Expr, tuple[str, str]] = {}
     recursive: dict[Expr, Sequence[Expr]] = {}
     for relation in rel.walk(root):
@@ -57,11 +61,15 @@ def check_doubtful_uses(root: rel.Relation, catalog: Catalog) -> None:
                 if doubt := table.plan.texts.doubts.get(column.name):
                     doubts[column] = (column.name, doubt)
 
+    def doubt_of(*values: Expr) -> tuple[str, str] | None:
+        return next((doubts[it] for it in _origins(values, recursive) if it in doubts), None)
+
     for relation in rel.walk(root):
         for use, operands in _uses(relation):
-            found = next((doubts[it] for it in _origins(operands, recursive) if it in doubts), None)
+            found = doubt_of(*operands)
             if found and (use != COMPARED or any(_is_typed(peer, catalog) for peer in operands)):
                 raise QueryError(f"invalid query: {refusal(*found, use)}")
+    return {place: it[1] for place, it in enumerate(map(doubt_of, root.columns)) if it}
 
 
 def _origins(values: Sequence[Expr], recursive: Mapping[Expr, Sequence[Expr]]) -> Iterator[Expr]:

@@ -92,6 +92,8 @@ class Rewritten(NamedTuple):
     passed_columns: dict[int, PassedColumn]
     row_bytes: float
     """The estimated size of the query's widest rows; 0 if none is wide."""
+    doubts: Mapping[int, str]
+    """By position, the result's columns that are :mod:`doubtful <laminar.io.read.doubts>`."""
 
 
 def _for_each_expression(rule: ExpressionRule) -> Rule:
@@ -244,7 +246,7 @@ def rewrite(
     try:
         root, entries = bind_statements(views, query, catalog)
         root = prune_columns(root)
-        check_doubtful_uses(root, catalog)
+        doubts = check_doubtful_uses(root, catalog)
         passed = passed_columns(root, catalog)
         widths = wide_rows.Widths(root, catalog)
         for first_rule in _FIRST_RULES:
@@ -279,6 +281,7 @@ def rewrite(
         narrowed,
         passed,
         widths.row_bytes,
+        doubts,
     )
 
 

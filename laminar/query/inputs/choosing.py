@@ -20,6 +20,7 @@ from laminar.batch.planner.inputs import input_files, naming_input, output_texts
 from laminar.batch.planner.planning import FileListing, InputPlanner
 from laminar.batch.planner.request import PlanRequest
 from laminar.io.read.file_facts import FileFacts
+from laminar.io.read.plan import TextFacts
 from laminar.io.read.selection import can_prune, groups_in, known_of
 from laminar.io.read.sources import SourceFile
 from laminar.query.distribution.demands import Demand
@@ -91,6 +92,8 @@ class QueryInput:
         key = (self.name, frozenset(self._output_texts), selection)
         with naming_input(self.name):
             table = self._cache.get(key, self._spec, self.files, self._cautious, self._inspect)
+        if doubts := self._job.session.doubts.get(self.name):
+            table = replace(table, plan=replace(table.plan, texts=TextFacts(doubts)))
         if "input_file_name" in self._query_text:  # DataFusion would give the path of a link
             table = replace(table, is_plain=False, has_file_column=True)
         self._table = replace(
