@@ -119,6 +119,18 @@ def test_text_that_a_stage_only_moves_is_not_converted(text, views, kind, tmp_pa
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("bytes_max", [builder.STRING_BYTES_MAX, -1])
+def test_binary_views_are_copied_unchanged_before_a_sort(bytes_max, tmp_path, monkeypatch):
+    values = pa.array([b"\xff" * 20, None, b"", b"\0"] * 5)
+    rows = pa.table({"v": range(len(values)), "b": values})
+    monkeypatch.setattr(builder, "STRING_BYTES_MAX", bytes_max)
+    without_memory(monkeypatch)
+    text = "select v, arrow_cast(b, 'BinaryView') b from t order by 2, 1"
+    found = run(text, {"t": write(rows, tmp_path / "t")}).table
+    assert found.to_pylist() == rows.sort_by([("b", "ascending"), ("v", "ascending")]).to_pylist()
+
+
+@pytest.mark.slow
 def test_no_fetched_batch_is_longer_than_datafusions(tmp_path, monkeypatch):
     """DataFusion would slice it, and a sort would be charged the whole batch for each slice."""
     lengths = []
