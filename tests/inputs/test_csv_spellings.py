@@ -193,7 +193,17 @@ def test_an_ambiguous_column_is_copied_but_not_ordered(tmp_path, seed, spelling)
         ("id\n9,5\n10\n", [9.5, 10]),
         ("id;x\n1;1.234\n2;999\n", ["1.234", "999"]),
         ('id,x\n1,"1,234"\n2,999\n', ["1,234", "999"]),
-        ('id,x,y\n1,1.234,"1,2"\n', ["1.234"]),
+        ('id,x,y\n1,1.234,"1,2"\n', [1.234]),
+        ('id,x\n1,"1,2"\n2,"3,10"\n', ["1,2", "3,10"]),
+        ('id,x\n1,"1,05"\n2,"3,1"\n', [1.05, 3.1]),
+        ('id,x,y\n1,"101,102",0.5\n2,"103,104,105",1\n', ["101,102", "103,104,105"]),
+        ("id;x;y\n1;192.168.100.200;0,5\n", ["192.168.100.200"]),
+        ("id\tx\ty\n1\t1.234\t1.234.567\n", [1234]),
+        ("id,x,\nAnn,n/a,absent\nBob,1,\n", [None, 1]),
+        ("id,x,\nAnn,5,\nsub,total,x\nCy,2,\nDi,3,\n", ["5", "total", "2", "3"]),
+        ("id,2023,2024\nA,1950,2010\nB,6,7\n", [1950, 6]),
+        ("id,1,2\nA,0.5,1.5\n", [0.5]),
+        ("id,x\n1,Jan  5 2024 10:00AM\n", [datetime.datetime(2024, 1, 5, 10)]),  # noqa: DTZ001
         ('id,x,y\n1,"1,2",0.5\n', ["1,2"]),
         ("id,x\n1,192.168.100.200\n", ["192.168.100.200"]),
         ("id\na|b\nc|d\n", ["a|b", "c|d"]),
@@ -212,6 +222,58 @@ def test_a_late_row_settles_the_decimal_mark(tmp_path, late, first):
     lines = [f"{number};1.234;7\n" for number in range(10_000)]
     (tmp_path / "t.csv").write_text("id;x;y\n" + "".join(lines) + f"10000;1.234;{late}\n")
     assert read_as_job(tmp_path / "t.csv")[1][0]["x"] == first
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("1,Ann,NULL\n2,Bob,5\n", "line 1: .*not a header"),
+        ("ann,true,Jan 5 2024\nbo,false,Jan 6 2024\n", "line 1: .*not a header"),
+        ("id,name\nAnn,NA,x\nBo,5,y\nCy,6,z\n", "line 2: expected 2 columns"),
+        ("id,b\nx,y\np,q,r\n" + "a,2,3\n" * 9, "line 3: expected 2 columns"),
+        ("Sales,,\nid,1,2\nA,5,6\n", "line 1: .*title"),
+    ],
+)
+def test_no_row_is_lost_as_a_header_or_a_title(tmp_path, text, message):
+    (tmp_path / "t.csv").write_text(text)
+    with pytest.raises(InputError, match=message):
+        read(tmp_path / "t.csv")
+
+
+def test_a_declared_type_shows_that_numbers_are_names(tmp_path):
+    (tmp_path / "t.csv").write_text("id,10\nA,5\n")
+    assert read(tmp_path / "t.csv", **csv_options(types={"10": "int"}))[0]["10"].to_pylist() == [5]
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        ["id\tx\n1\t1.234,5\n", "id\tx\n2\t1.234\n"],
+        ["id,x\n1,09\n", "id,x\n2,010\n"],
+        ["id;x\n" + "1;12\n" * 20_000 + "2;2.500\n"],
+    ],
+)
+def test_a_doubt_may_come_from_another_file_or_a_late_row(tmp_path, texts):
+    for number, text in enumerate(texts):
+        (tmp_path / f"{number}.csv").write_text(text)
+    assert "'x' stayed text" in read_as_job(tmp_path)[2][0]
+
+
+def test_an_unnamed_column_stays_if_any_file_has_a_value_in_it(tmp_path):
+    for name, rows in (("a", "1,\n"), ("b", ""), ("c", "2,x\n")):
+        (tmp_path / f"{name}.csv").write_text(f"id,\n{rows}")
+    assert read(tmp_path)[0].to_pydict() == {"id": [1, 2], "": [None, "x"]}
+
+
+def test_a_growing_file_whose_header_moves_is_refused(tmp_path):
+    (folder := tmp_path / "in").mkdir()
+    (path := folder / "a.csv").write_text("Report\nid;a\n")
+    stream = Stream(flow.folder(folder), tmp_path / "state")
+    assert len(stream.poll()) == 1
+    with path.open("a") as file:
+        file.write("1;2\n")
+    with pytest.raises(InputError, match="line 2: the added rows show another header"):
+        stream.poll()
 
 
 def test_each_file_has_its_own_dialect(tmp_path):

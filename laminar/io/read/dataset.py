@@ -17,7 +17,7 @@ from laminar.io.read.parquet.decoding import is_short_decimal
 from laminar.io.read.plan import SMALL_BYTES, Rules, Split
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import json_numbers
-from laminar.io.read.text.csv_hints import Hint
+from laminar.io.read.text.csv_hints import Hint, ambiguous_points, points_error
 from laminar.io.read.text.csv_types import (
     ANY_NUMBER,
     LONG_NUMBER,
@@ -49,6 +49,7 @@ def unify(
     there. Raises :class:`~laminar.errors.InputError` if the folders do not fit.
     """
     stored = stored or pa.schema([])
+    facts = _without_assumed_points(facts)
     if texts:
         facts = [_without_mixed_numbers(fact, texts) for fact in facts]
     if facts[0].source.rules.since_0_3:
@@ -56,6 +57,25 @@ def unify(
     else:
         facts = _settle_csv(facts, stored)
     return with_folders(facts, stored, folder_types or {}, named, closed)
+
+
+def _without_assumed_points(facts: Sequence[FileFacts]) -> Sequence[FileFacts]:
+    """Beside a file with decimal commas, ``1.234`` is ambiguous in one that shows no mark."""
+    if not any(fact.dialect and fact.dialect.decimal_mark == "," for fact in facts):
+        return facts
+
+    def doubted(fact: FileFacts) -> FileFacts:
+        names, example = fact.assumed_points, f"{shown_name(fact.source.name)} has only points"
+        if known := names.intersection(fact.exact):
+            raise points_error(fact.source.name, min(known))
+        columns = zip(fact.schema.names, fact.fitting, strict=True)
+        return replace(
+            fact,
+            fitting=tuple((pa.string(),) if name in names else types for name, types in columns),
+            options={**fact.options, **{it: Hint(ambiguous_points(it), example) for it in names}},
+        )
+
+    return [doubted(fact) if fact.assumed_points else fact for fact in facts]
 
 
 def _without_mixed_numbers(fact: FileFacts, names: Collection[str]) -> FileFacts:
@@ -101,7 +121,7 @@ def doubtful_columns(facts: Sequence[FileFacts]) -> dict[str, str]:
         name: f"{hint.example}: convert it with {hint.option}"
         for fact in facts
         for name, hint in fact.options.items()
-        if not hint.is_code and name in fact.schema.names
+        if not hint.code_length and name in fact.schema.names
     }
 
 
@@ -202,7 +222,9 @@ def _settle_csv(facts: Sequence[FileFacts], stored: pa.Schema) -> list[FileFacts
     hints = _hints(files, {name for name in kinds if kinds[name] == pa.string()} - stated)
 
     def settled(fact: FileFacts) -> FileFacts:
-        names = _ordered(fact.schema.names, facts[0].schema.names)
+        empty = fact.dialect.empty_columns if fact.dialect else ()
+        names = [*fact.schema.names, *(name for name in empty if name in kinds)]
+        names = _ordered(names, facts[0].schema.names)
         return replace(
             fact,
             schema=pa.schema([(name, kinds[name]) for name in names]),
@@ -222,8 +244,11 @@ def _hints(files: Sequence[FileFacts], texts: Collection[str]) -> dict[str, Hint
     hints: dict[str, Hint] = {}
     for file in files:
         for name, hint in file.options.items():
-            if name in texts and (name not in hints or hints[name].is_code):
-                hints[name] = hint
+            if name in texts and hints.setdefault(name, hint).code_length not in (
+                0,
+                hint.code_length,
+            ):
+                hints[name] = hint._replace(code_length=0)
     for file in files if files[0].source.rules.since_0_8 else ():
         for name, types in zip(file.schema.names, file.fitting, strict=True):
             if name in texts and types and types[0] not in (pa.string(), pa.bool_()):

@@ -72,6 +72,8 @@ class FileFacts:
     """The values of the dictionary columns whose common type depends on them."""
     date_orders: tuple[tuple[str, str], ...] = ()
     dialect: CsvDialect | None = None
+    assumed_points: frozenset[str] = frozenset()
+    """See ``csv_marks.Marks.assumed``."""
     undecided: tuple[str, ...] = ()
     """The CSV columns that are text only because no sampled value decides their type."""
     inspected_rows: int = 0

@@ -32,7 +32,8 @@ from laminar.io.read.access.remote_file import changed
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import SMALL_BYTES, Rules
 from laminar.io.read.sources import SourceFile, local_path, reason
-from laminar.io.read.text.records import EmptyFileError
+from laminar.io.read.text.csv_dialect import check_layout_kept
+from laminar.io.read.text.records import EmptyFileError, TextFile
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import side_by_side
 from laminar.support.paths import is_uri
@@ -290,6 +291,9 @@ class FileOpener:
         identity = tagged_fingerprint(source.size_bytes, source.tag)
         if source.tag and self._rules.since_0_4 and typed.facts.fingerprint != identity:
             raise changed(source.name)
+        if after and source.format == "csv" and rows_of(after[1]):
+            text = TextFile(source.name, rules=self._rules)
+            check_layout_kept(text, self._typing.options.csv, after[1][0])
         rows = FileRows(typed, self._typing, version, file.lane.begun.get(file.name), after)
         return OpenFile(file, rows.version, typed.facts, rows, typed.notes)
 

@@ -11,6 +11,7 @@ from laminar.io.read.plan import CsvDialect
 from laminar.io.read.text.csv_layout import SAMPLED_ROWS, Layout, LayoutError, is_value, layout_of
 from laminar.io.read.text.csv_syntax import LINE_END, Syntax
 from laminar.io.read.text.records import Record, TextFile
+from laminar.support.option_names import spell
 from laminar.support.paths import is_uri
 
 HEAD_BYTES: Final = 64 << 10
@@ -49,6 +50,19 @@ def dialect_of(file: TextFile, options: CsvOptions, head: bytes) -> CsvDialect:
             len(record.splitlines()) > 1 and not syntax.swallows_rows(record) for record in records
         ),
     )
+
+
+def check_layout_kept(file: TextFile, options: CsvOptions, read_bytes: int) -> None:
+    """Raise if the start of a file that has grown was read with another delimiter or header."""
+    if read_bytes < HEAD_BYTES and file.rules.since_0_8:
+        head = head_of(file, options)
+        before, now = (dialect_of(file, options, part) for part in (head[:read_bytes], head))
+        if (before.delimiter, before.skip_lines) != (now.delimiter, now.skip_lines):
+            raise file.error(
+                now.skip_lines + 1,
+                "the added rows show another header or delimiter than the first ones were read "
+                f"with: set {spell('--csv-skip')} and {spell('--csv-delimiter')}, and start over",
+            )
 
 
 def _below(head: bytes, lines: int) -> bytes:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
+from laminar.errors import InputError
 from laminar.io.read.text.csv_columns import ColumnTypes
 from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.csv_spellings import NULL_MARKERS, SPACES
@@ -23,23 +24,26 @@ SAMPLED_VALUES: Final = 64
 COLUMNS_MAX: Final = 8
 """The maximum number of columns that a note lists."""
 
-_CURRENCY: Final = r"(?:[A-Z]{0,2}[$¢-¥\u20a0-\u20cf]|(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD) ?)"
+_CURRENCY: Final = r"(?:[A-Z]{0,2}[$¢-¥\u20a0-\u20cf]|(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|kr) ?)"
 _NUMBER: Final = r"(?:\d+(?:[.,'\u2019\s]\d{2,3})*(?:[.,]\d*)?|[.,]\d+)(?:[eE][-+]?\d+)?"
-_UNIT: Final = rf"(?:\s?[%‰°]\w?|\s?{_CURRENCY}|\s[^\W\d_][\w/.]{{0,7}}|[kKMG]i?B?|[kcm]?[gmsl]|h)"
+_UNIT: Final = rf"(?:\s?[%‰°]\w?|\s?{_CURRENCY}|\s[^\W\d_][\w/.]{{0,7}}|[kKMG]i?B?|[a-z]{1, 3})"
 _SIGN: Final = r"[-+(<>~\u2212]?\s?"
 _DATE: Final = (
-    r"(?:\w{3,9},? )?(?:\d{1,4}[-/.]\s?\d\d?[-/.]\s?\d{1,4}|\d\d?/\d{4}|\d\d?\w{0,2}\.?[-/ ]"
-    r"[^\W\d]{3,9}\.?,?[-/ ](?:\d\d){1,2}|[A-Z][a-z]{2,8}\.? \d\d?\w{0,2},? \d{4}"
+    r"(?:\w{3,9},? )?(?:(?:\d{4}|\d\d?)[-/.]\s?\d\d?[-/.]\s?\d{1,4}|\d\d?/\d{4}|\d+ days?"
+    r"|\d\d?-[A-Z][a-z]{2}|\d\d?\w{0,2}\.?[-/ ]"
+    r"[^\W\d]{3,9}\.?,?[-/ ](?:\d\d){1,2}|[A-Z][a-z]{2,8}\.? +\d\d?\w{0,2},? \d{4}"
     r"|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]{0,6}[- ]\d\d(?:\d\d)?)"
 )
 _TIME: Final = r"\d{1,3}:\d\d(?:[:.,]\d+)*[\w\s.+:/-]{0,32}"
 _LOOKS_TYPED: Final = re.compile(
     rf"(?!\d+(\.\d+){{3}}$){_SIGN}{_CURRENCY}?\s?{_SIGN}{_NUMBER}{_UNIT}?[-)]?"
-    rf"|{_DATE}(?:[ T,]+{_TIME})?|{_TIME}"
+    rf"|{_DATE}(?:[ T,]+\d[\w\s.+:/-]{{3,40}})?|{_TIME}"
 )
 _SORTS_AS_TEXT: Final = re.compile(r"\+?\d+|\d\d:\d\d(:\d\d(\.\d+)?)?")
 """Values that have their natural order as text, if they have one length."""
 
+_HAS_UNIT: Final = re.compile(rf"{_CURRENCY}|%|^[-\d.,]+ ?[a-df-z]+$")
+_BY_EXPRESSION: Final = "an SQL expression, such as a cast without the unit"
 _TRIED_TYPES: Final = ("bigint", "decimal(38,0)", "double", "time", "date", "timestamp")
 
 
@@ -48,15 +52,15 @@ class Hint(NamedTuple):
 
     option: str
     example: str
-    is_code: bool = False
-    """Whether the values, such as postal codes, have their natural order as text."""
+    code_length: int = 0
+    """The length of all values, if they have their natural order as text, as postal codes do."""
     depends_on_mark: bool = False
     """Whether the values are numbers with some decimal mark."""
 
 
 def looks_typed(text: Any) -> bool:
-    """Whether at least half of a sample of the values look like numbers, dates or times."""
-    values = _sample(text)
+    """Whether half of the distinct values in a sample look like numbers, dates or times."""
+    values = set(_sample(text))
     return bool(values) and 2 * sum(map(_looks_typed, values)) >= len(values)
 
 
@@ -67,8 +71,10 @@ def hint_for(name: str, text: Any, types: Types, reader: CsvReader) -> Hint:
         return Hint(by_order, _example(text, _sample(text)[0], reader))
     present = list(filter(_is_present, text.unique().drop_null().to_pylist()))
     if len({*map(len, present)}) == 1 and all(map(_SORTS_AS_TEXT.fullmatch, present)):
-        return Hint("", "", is_code=True)
+        return Hint(spell("--csv-types"), _example(text, present[0], reader), len(present[0]))
     odd = list(islice((value for value in present if not _looks_typed(value)), 2))
+    if not odd and _HAS_UNIT.search(present[0]):  # no option converts it, and each trial is slow
+        return Hint(_BY_EXPRESSION, _example(text, present[0], reader))
     value = odd[0] if odd else _first_untyped(present, reader.types)
     sample, example = pa.array([value, *_sample(text)], pa.string()), _example(text, value, reader)
 
@@ -93,19 +99,27 @@ def hint_for(name: str, text: Any, types: Types, reader: CsvReader) -> Hint:
         with suppress(pa.ArrowInvalid):
             reader.types.with_options(types={name: kind}).declared(name, sample)
             return Hint(_declaration(name, kind), example)
-    return Hint("an SQL expression, such as a cast without the unit", example)
+    return Hint(_BY_EXPRESSION, example)
 
 
 def hint_for_points(name: str, text: Any, reader: CsvReader) -> Hint:
-    """The hint for a column of numbers like ``1.234``, if the file does not show their meaning."""
+    """The hint for one of the :attr:`~.csv_marks.Marks.ambiguous` columns."""
     values = _sample(text)
     value = next((value for value in values if "." in value), values[0])
-    return Hint(ambiguous_points(name), _example(text, value, reader))
+    is_single = value.count(".") == 1
+    option = ambiguous_points(name) if is_single else _declaration(name, "bigint")
+    return Hint(option, _example(text, value, reader))
 
 
 def ambiguous_points(name: str) -> str:
     """The options for thousands separators, and for decimal points."""
     return f"{spell('--csv-decimal-comma')} or {_declaration(name, 'double')}"
+
+
+def points_error(file: str, name: str) -> InputError:
+    """For such a column that must have the type of a destination or of earlier files."""
+    remedy = ambiguous_points(name)
+    return InputError(f"{file}: the points in column {name!r} may separate thousands: use {remedy}")
 
 
 def _example(text: Any, value: str, reader: CsvReader) -> str:
@@ -151,7 +165,7 @@ def hints(found: Iterable[Mapping[str, Hint]], schema: pa.Schema) -> tuple[str, 
     """
     columns: dict[str, list[str]] = {}
     pairs = chain.from_iterable(file_hints.items() for file_hints in found)
-    known = {name: hint for name, hint in pairs if not hint.is_code}
+    known = {name: hint for name, hint in pairs if not hint.code_length}
     for name in schema.names:
         if name in known and schema.field(name).type == pa.string():
             columns.setdefault(known[name].option, []).append(name)

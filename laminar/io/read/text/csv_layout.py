@@ -14,6 +14,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from laminar.io.input_options import CsvOptions
+from laminar.io.read.text.csv_spellings import NULL_MARKERS
 from laminar.support.option_names import spell
 
 DELIMITERS: Final = ",\t;|"
@@ -25,9 +26,11 @@ SAMPLED_ROWS: Final = 50
 _LINE: Final = re.compile(r"[^\r\n]*(?:\r\n?|\n)|[^\r\n]+")
 _SEPARATOR_LINE: Final = re.compile(r'("?)sep=([\t -~])\1[,;\t]*[\r\n]*', re.IGNORECASE)
 _VALUE: Final = re.compile(
-    r" *(?:(?P<year>(19|20)\d\d)|(?P<date>\d{1,4}[-/.]\w{1,3}[-/.]\d{2,4}([ T]\d.*)?)"
-    r"|(?P<number>[-+]?\d+([.,]\d{3})*([.,]\d+)?([eE][-+]\d+)?)) *"
+    r" *(?:(?P<year>(19|20)\d\d)|(?P<integer>[-+]?\d+)|(?P<boolean>(?i:true|false))"
+    r"|(?P<date>(\d{1,4}[-/. ]\w{1,9}[-/. ]|[A-Z][a-z]{2,8} +\d\d?,? )\d{2,4}([ T]\d.*)?)"
+    r"|(?P<number>[-+]?\d*([.,]\d{3})*[.,]\d+([eE][-+]\d+)?)) *"
 )
+_NUMBERS: Final = frozenset({"year", "integer", "number"})
 
 
 class LayoutError(ValueError):
@@ -77,16 +80,17 @@ def layout_of(head: str, options: CsvOptions, usual: str, *, is_whole: bool) -> 
     rows = tables[delimiter]
     if not rows or options.names:
         return Layout(delimiter, skipped)
-    if _is_data(rows[0], rows[1:]):
+    if _is_data(rows[0], rows[1:]) and options.types.keys().isdisjoint(rows[0].cells):
         raise LayoutError(
             rows[0].line,
-            f"this looks like a row, not a header: name the columns with {spell('--csv-names')}, "
-            f"and add {spell('--csv-skip')} {rows[0].line} if it is the header",
+            f"this looks like a row, not a header: name the columns with {spell('--csv-names')}; "
+            f"if it is the header, give one of its columns a type with {spell('--csv-types')}",
         )
     wider = [delimiter.join(row.cells) for row in rows if len(row.cells) > len(rows[0].cells) == 1]
     if wider and delimiter == "," and not given and all(map(is_value, wider)):
         return Layout(";", rows[0].line - 1)  # one column of numbers with decimal commas
-    if wider and rows[1].filled > 1:
+    is_padded = rows[0].extent == 1 and len(rows[0].cells) > 2
+    if (wider or is_padded) and len(rows) > 1 and rows[1].filled > 1:
         raise LayoutError(
             rows[0].line,
             f"this may be a title: if the header is on line {rows[1].line}, use "
@@ -97,7 +101,7 @@ def layout_of(head: str, options: CsvOptions, usual: str, *, is_whole: bool) -> 
 
 
 def is_value(cell: str) -> bool:
-    """Whether a cell is plainly a number or a date."""
+    """Whether a cell is plainly a number, a date or a boolean."""
     return _VALUE.fullmatch(cell) is not None
 
 
@@ -137,17 +141,17 @@ def _title_rows(rows: Sequence[_Row], *, is_expected: bool) -> int:
     if not count:
         return 0
     titles, header, below = rows[:count], rows[count], rows[count + 1 :]
-    if any(_kind(cell) == "number" for cell in header.cells) or _is_data(header, below):
+    is_apart = header.line > titles[-1].line + 1
+    if any(title.filled > max(1, extent - 1 if is_apart else extent // 2) for title in titles):
         return 0
-    if any(title.filled >= extent for title in titles):
+    if any(cell and cell in NULL_MARKERS for cell in header.cells) or _is_data(header, below):
         return 0
-    names_values = any(kinds and not _kind(cell) for cell, kinds in _columns(header, below))
-    if names_values and all(title.filled <= header.filled for title in titles):
+    if any(kinds and cell and not _kind(cell) for cell, kinds in _columns(header, below)):
         return count
-    # Among rows of words, only the shape tells a title from a header with too few names.
-    is_apart = header.line > titles[-1].line + 1 or 2 < len(titles[-1].cells) == width
-    is_table = is_expected and extent > 2
-    return count if all(title.filled == 1 for title in titles) and (is_apart or is_table) else 0
+    # Without a name above values, only the shape tells a title from a header with too few names.
+    is_set_off = is_apart or 2 < len(titles[-1].cells) == width or (is_expected and extent > 2)
+    has_values = any(_kind(cell) not in (None, "year") for cell in header.cells)
+    return count if is_set_off and not has_values and all(it.filled == 1 for it in titles) else 0
 
 
 def _delimiter(tables: dict[str, list[_Row]], usual: str, options: CsvOptions) -> str:
@@ -183,23 +187,28 @@ def _columns(first: _Row, below: Sequence[_Row]) -> Iterator[tuple[str, set[str 
     """Each cell of ``first``, and the kinds of the cells below it if most of those are values."""
     rows = [row.cells for row in below if len(row.cells) == len(first.cells)]
     for cell, *others in zip(first.cells, *rows, strict=True):
-        kinds = [_kind(other) for other in others if other.strip()]
+        kinds = [_kind(other) for other in others if other.strip() not in NULL_MARKERS]
         yield cell, set(kinds) if 2 * kinds.count(None) < len(kinds) else set()
 
 
 def _is_data(first: _Row, below: Sequence[_Row]) -> bool:
-    """Whether a row has a number above each column of numbers, and a date above each of dates.
+    """Whether a row has a number above each column of numbers, a date above dates, and so on.
 
-    Several years above other numbers are names, as are the numbers that pandas gives to columns.
+    Columns are named by consecutive years, by pandas' 0, 1, 2, and by integers above fractions.
     """
     if not any(map(is_value, first.cells)):
         return False
-    numbers = [cell for cell in first.cells if cell]
-    if numbers == list(map(str, range(len(numbers)))):
-        return False
-    columns = [(_kind(cell), kinds) for cell, kinds in _columns(first, below) if cell.strip()]
-    if sum(kind == "year" and kind not in kinds for kind, kinds in columns) > 1:
-        return False
+    integers = [int(cell) for cell in first.cells if _kind(cell) in ("year", "integer")]
+    columns = [
+        (_kind(cell), kinds)
+        for cell, kinds in _columns(first, below)
+        if cell.strip() not in NULL_MARKERS
+    ]
     typed = [(kind, kinds) for kind, kinds in columns if kinds]
-    alike = all(kind and (kind == "date") == ("date" in kinds) for kind, kinds in typed)
+    if len(integers) > 1:
+        years = sum(kind == "year" and kinds != {"year"} for kind, kinds in columns)
+        are_names = all(kinds == {"number"} for _, kinds in typed) and len(typed) == len(integers)
+        if years > 1 or (typed and are_names) or integers == list(range(len(first.cells))):
+            return False
+    alike = all(kind in kinds or (kind in _NUMBERS and kinds & _NUMBERS) for kind, kinds in typed)
     return alike and bool(typed or not below)

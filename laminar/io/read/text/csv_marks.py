@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
@@ -21,8 +22,17 @@ from laminar.io.read.text.csv_values import bytes_of, has_only_digits
 MARKS: Final = frozenset(".,")
 
 _NUMBER: Final = rf"^({NUMBER}|NaN|(?i:-?inf(inity)?))$"
-_COMMA_IN_QUOTES: Final = re.compile(rb""",\d[\d.E+)-]* *["']""")
-_COMMA_OR_GROUP: Final = re.compile(rb",\d|\.\d{3}\b")
+_NO_LIST: Final = (
+    r"^\d+\.\d+$|[^\d.,]|\..*,|,.*\.|[.,]0\d"
+    r"|^\d\d?(,\d{3}){2,}$|^\d\d?(\.\d{3}){2}$|^\d{1,3}\.[3-9]\d\d\."
+)
+"""Numbers that can be neither a list, such as ``1,2`` or ``101,102,103``, nor an IP address."""
+
+_MAY_MATTER: Final = {
+    ",": re.compile(rb""",\d[\d.E+)-]* *["']"""),
+    ";": re.compile(rb"[.,]\d"),
+    "": re.compile(rb",\d|\.\d{3}\b"),
+}
 
 
 class Marks(NamedTuple):
@@ -31,40 +41,66 @@ class Marks(NamedTuple):
     decimal: str = ""
     """The decimal mark; empty if the file does not show one."""
     ambiguous: frozenset[str] = frozenset()
-    """The columns in which a point may be either the decimal mark or a thousands separator."""
+    """The columns that must stay text, because their points or commas have two meanings."""
+    assumed: frozenset[str] = frozenset()
+    """The columns like ``1.234`` that have a decimal point only because that is usual."""
     is_open: bool = True
     """Whether further rows could settle the mark."""
 
 
+@dataclass(slots=True)
+class _Evidence:
+    """What the values of one column show."""
+
+    fitting: frozenset[str] = MARKS
+    """The decimal marks with which all values are numbers."""
+    seen: set[str] = field(default_factory=set)
+    is_no_list: bool = False
+    has_cents: bool = True
+    """Whether every value has a comma before its last two digits."""
+    has_groups: bool = False
+    """Whether some value has two separators."""
+
+    def add(self, values: Any) -> None:
+        self.fitting = frozenset(mark for mark in self.fitting if _fits(values, mark))
+        if self.fitting:
+            self.seen.update(mark for mark in MARKS if ord(mark) in bytes_of(values))
+            self.is_no_list |= bool(pc.match_substring_regex(values, _NO_LIST).true_count)
+            self.has_cents &= not pc.match_substring_regex(values, r",\d\d$").false_count
+            self.has_groups |= bool(pc.match_substring_regex(values, "[.,].*[.,]").true_count)
+
+    def is_number(self, delimiter: str) -> bool:
+        """Between semicolons, a single comma is a decimal one."""
+        return self.is_no_list or self.has_cents or (delimiter == ";" and not self.has_groups)
+
+
 def may_have_other_marks(text: bytes, delimiter: str) -> bool:
     """A cheap test that most clean files fail."""
-    return (_COMMA_IN_QUOTES if delimiter == "," else _COMMA_OR_GROUP).search(text) is not None
+    return _MAY_MATTER.get(delimiter, _MAY_MATTER[""]).search(text) is not None
 
 
-def marks_of(batches: Iterable[pa.RecordBatch], delimiter: str) -> Marks:
-    """Decide from columns of text."""
-    fitting: dict[str, frozenset[str]] = defaultdict(lambda: MARKS)
-    seen: dict[str, set[str]] = defaultdict(set)
+def marks_of(batches: Iterable[pa.RecordBatch], delimiter: str, declared: Collection[str]) -> Marks:
+    """Decide from columns of text. The user says that the columns ``declared`` are numbers."""
+    found: dict[str, _Evidence] = defaultdict(_Evidence)
     for batch in batches:
         for name, column in zip(batch.schema.names, batch.columns, strict=True):
-            if fitting[name] and not (has_only_digits(column) and ord(".") not in bytes_of(column)):
-                values = without_markers(column, trim=True).drop_null()
-                found = {mark for mark in MARKS if pc.match_substring(values, mark).true_count}
-                seen[name] |= found
-                fitting[name] = frozenset(mark for mark in fitting[name] if _fits(values, mark))
-    certain: set[str] = set()
-    for name, marks in fitting.items():
-        # 192.168.100.200 is an address, except perhaps in the files of a locale with semicolons.
-        if len(marks) == 1 and seen[name] and (seen[name] & {",", *marks} or delimiter == ";"):
-            certain |= marks
-    either = frozenset(name for name in fitting if fitting[name] == MARKS and "." in seen[name])
-    if certain == {"."}:
-        return Marks(".", is_open=False)
-    if certain == {","}:
-        # Between commas, "1,5" may also be a list, unlike "1.234,5".
-        has_groups = any(seen[name] == MARKS and fitting[name] == {","} for name in fitting)
-        return Marks(",", either if delimiter == "," and not has_groups else frozenset(), False)
-    return Marks("", either if certain or delimiter == ";" else frozenset(), not certain)
+            if found[name].fitting and (
+                ord(".") in bytes_of(column) or not has_only_digits(column)
+            ):
+                found[name].add(without_markers(column, trim=True).drop_null())
+    columns = {name: it for name, it in found.items() if it.fitting and it.seen}
+    numbers = {name for name, it in columns.items() if name in declared or it.is_number(delimiter)}
+    shown = [columns[name].fitting for name in numbers if columns[name].fitting != MARKS]
+    certain = frozenset[str]().union(*shown)
+    either = frozenset(
+        name for name, it in columns.items() if it.fitting == MARKS and "." in it.seen
+    )
+    if len(certain) == 1:
+        lists = (name for name, it in columns.items() if it.has_groups and name not in numbers)
+        return Marks(min(certain), frozenset(lists), is_open=False)
+    if certain or delimiter == ";":
+        return Marks(ambiguous=either, is_open=not certain)
+    return Marks(assumed=either)
 
 
 def _fits(values: Any, mark: str) -> bool:

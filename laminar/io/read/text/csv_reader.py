@@ -10,11 +10,12 @@ import sys
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
-from functools import cache, partial
+from functools import cache, partial, reduce
 from itertools import count, islice
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.csv as pacsv
 
 from laminar.io.input_options import CsvOptions
@@ -105,7 +106,9 @@ class CsvReader:
                 batches = []
             if not batches or len(batches[0]) < line_count:
                 self._check_quotes(block)
-            if not batches or self._may_have_empty_rows(batches[0], block.text):
+            if batches:
+                batches = [self._without_empty_rows(batches[0], block.text)]
+            else:
                 records = list(filter(self._is_row, self._syntax.records(block)))
                 batches = list(bisect(records, parse, self._reject_value))
             if batches:
@@ -140,15 +143,21 @@ class CsvReader:
                         f"{spell('--csv-escape')} {shlex.quote(quote)} reads them as one field",
                     )
 
-    def _may_have_empty_rows(self, batch: pa.RecordBatch, text: bytes) -> bool:
-        if not self._file.rules.since_0_8:
-            return False
+    def _without_empty_rows(self, batch: pa.RecordBatch, text: bytes) -> pa.RecordBatch:
         has_nulls = all(column.null_count for column in batch.columns)
-        syntax, width = self._syntax, len(self.names)
-        is_possible = has_nulls or "" not in self._nulls
-        return is_possible and syntax.may_have_empty(
-            syntax.standard(text), width, self._quoted_null
+        if not self._file.rules.since_0_8 or ("" in self._nulls and not has_nulls):
+            return batch
+        syntax = self._syntax
+        if not syntax.may_have_empty(syntax.standard(text), len(self.names), self._quoted_null):
+            return batch
+        fields = self._table(
+            text,
+            column_types=dict.fromkeys(self.names, pa.binary()),
+            null_values=[""],
+            quoted_strings_can_be_null=self._dialect.quotes_all,
         )
+        has_value = reduce(pc.or_, (column.is_valid() for column in fields.columns))
+        return batch.filter(has_value.combine_chunks())
 
     def _is_empty(self, record: bytes) -> bool:
         if not self._file.rules.since_0_8:
@@ -260,11 +269,11 @@ class CsvReader:
         file.reject(Record(held.line, held.text[start : end.end()]), cause)
         return end.end() - start
 
-    def _parse(self, columns: list[str], text: bytes) -> pa.RecordBatch:
+    def _table(self, text: bytes, **conversion: Any) -> Any:
         read_csv: Any = pacsv.read_csv
         text = self._syntax.standard(text)
         marked = text.startswith("\ufeff".encode())  # Arrow would drop it, but here it is data
-        table = read_csv(
+        return read_csv(
             pa.BufferReader("\ufeff".encode() + text if marked else text),
             read_options=pacsv.ReadOptions(
                 use_threads=False, block_size=len(text) + 4, column_names=self.names
@@ -275,14 +284,17 @@ class CsvReader:
                 newlines_in_values=True,
                 ignore_empty_lines=len(self.names) != 1 or self._file.rules.since_0_8,
             ),
-            convert_options=pacsv.ConvertOptions(
-                check_utf8=not text.isascii(),
-                include_columns=columns,
-                column_types=dict.fromkeys(self.names, pa.string()),
-                null_values=self._nulls,
-                strings_can_be_null=True,
-                quoted_strings_can_be_null=self._has_quoted_nulls,
-            ),
+            convert_options=pacsv.ConvertOptions(strings_can_be_null=True, **conversion),
+        )
+
+    def _parse(self, columns: list[str], text: bytes) -> pa.RecordBatch:
+        table = self._table(
+            text,
+            check_utf8=not text.isascii(),
+            include_columns=columns,
+            column_types=dict.fromkeys(self.names, pa.string()),
+            null_values=self._nulls,
+            quoted_strings_can_be_null=self._has_quoted_nulls,
         )
         arrays = []
         for name, column in zip(table.column_names, table.columns, strict=True):

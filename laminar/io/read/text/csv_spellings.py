@@ -146,7 +146,8 @@ def _iso_clock(prefix: str, spelled: str) -> str:
 
 
 def _iso_day(spelled: str, *, order: str, short_years: bool) -> str:
-    matches = (pattern.fullmatch(spelled.lower()) for pattern in (_DAYS_IN_ORDER[order], *_DAYS))
+    spelled = " ".join(spelled.lower().split())
+    matches = (pattern.fullmatch(spelled) for pattern in (_DAYS_IN_ORDER[order], *_DAYS))
     match = next(filter(None, matches), None)
     if match is None or (len(match["y"]) == 2 and not short_years):
         return _INVALID

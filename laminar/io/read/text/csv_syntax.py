@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -115,7 +115,7 @@ class Syntax:
 
         A program that quotes fields would double a quote, and prose has spaces after its commas.
         """
-        rows = [line.split(self._delimiter) for line in record.splitlines() if line]
+        rows = [line.split(self._delimiter) for line in record.splitlines()]
         if len(rows) < 2 or {*map(len, rows)} != {self.width(record)} or len(rows[0]) < 2:
             return False
         if 2 * self._quote in record or (self._delimiter + b" " in record and not self._trim):
@@ -131,12 +131,12 @@ class Syntax:
         """A fast test of :meth:`swallows_rows` on records of ``width`` fields."""
         codes = np.frombuffer(text, np.uint8)
         ends = np.flatnonzero(codes == ord("\n" if b"\n" in text else "\r"))
-        quotes = np.diff(np.searchsorted(np.flatnonzero(codes == self._quote[0]), ends), prepend=0)
-        bounds = [0, *ends.tolist()]
-        return any(
-            text.count(self._delimiter, bounds[line], bounds[line + 1]) == width - 1
-            for line in np.flatnonzero(quotes % 2).tolist()
-        )
+
+        def per_line(mark: bytes) -> Any:
+            return np.diff(np.searchsorted(np.flatnonzero(codes == mark[0]), ends), prepend=0)
+
+        is_full = per_line(self._delimiter) == width - 1
+        return bool((is_full[:-1] & is_full[1:] & (per_line(self._quote)[:-1] % 2 == 1)).any())
 
     def fields(self, record: bytes) -> list[bytes]:
         """The fields of a valid record, with their quotes and padding."""

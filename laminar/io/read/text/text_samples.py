@@ -28,10 +28,10 @@ from laminar.io.read.text import csv_pieces, json_blocks
 from laminar.io.read.text.csv_dialect import HEAD_BYTES, dialect_of, head_of
 from laminar.io.read.text.csv_hints import (
     Hint,
-    ambiguous_points,
     hint_for,
     hint_for_points,
     looks_typed,
+    points_error,
 )
 from laminar.io.read.text.csv_marks import Marks, marks_of, may_have_other_marks
 from laminar.io.read.text.csv_reader import CsvReader
@@ -88,24 +88,40 @@ def inspect_csv(
     dialect = dialect_of(file, options, head)
     marks, is_stated = Marks(), options.decimal_comma or options.thousands or options.all_text
     finds_marks = file.rules.since_0_8 and not is_stated
-    if finds_marks and may_have_other_marks(head, dialect.delimiter):
-        marks = _marks(replace(file, block_bytes=HEAD_BYTES), options, dialect, blocks=1)
+    find_marks = partial(_marks, options, stored, dialect)
     inspect = partial(_inspect_csv, source, whole, options, stored, dialect)
+    if finds_marks and may_have_other_marks(head, dialect.delimiter):
+        marks = find_marks(replace(file, block_bytes=HEAD_BYTES), blocks=1)
     if marks.is_open and marks.ambiguous:
-        return inspect(file, _marks(file, options, dialect, blocks=None))
+        return inspect(file, find_marks(file, blocks=None))
     facts = inspect(file, marks)
-    if finds_marks and marks.is_open and any(it.depends_on_mark for it in facts.options.values()):
-        in_all_rows = _marks(file, options, dialect, blocks=None)
+    has_points = dialect.delimiter == ";" and any(map(_has_fraction, facts.schema.types))
+    has_commas = any(hint.depends_on_mark for hint in facts.options.values())
+    if finds_marks and marks.is_open and (has_points or has_commas):
+        in_all_rows = find_marks(file, blocks=None)
         if in_all_rows.decimal or in_all_rows.ambiguous:
             return inspect(_unreported(file), in_all_rows)
     return facts
 
 
-def _marks(file: TextFile, options: CsvOptions, dialect: CsvDialect, blocks: int | None) -> Marks:
-    texts = {name for name, kind in options.types.items() if is_text(type_named(kind))}
+def _has_fraction(kind: pa.DataType) -> bool:
+    return pa.types.is_floating(kind) or pa.types.is_decimal(kind)
+
+
+def _marks(
+    options: CsvOptions,
+    stored: Mapping[str, pa.DataType],
+    dialect: CsvDialect,
+    file: TextFile,
+    blocks: int | None,
+) -> Marks:
+    given = {**stored, **{name: type_named(kind) for name, kind in options.types.items()}}
+    numbers = {name for name, kind in given.items() if exact.is_number(kind)}
     reader = CsvReader(_unreported(file), replace(options, types={}), dialect)
-    batches = islice(reader.batches(set(reader.names) - texts), blocks)
-    return marks_of(batches, dialect.delimiter)
+    batches = reader.batches(set(reader.names) - (given.keys() - numbers))
+    marks = marks_of(islice(batches, blocks), dialect.delimiter, numbers)
+    # A column that is declared as fractions has decimal points, unless the file shows commas.
+    return marks._replace(ambiguous=marks.ambiguous.difference(options.types))
 
 
 def _unreported(file: TextFile) -> TextFile:
@@ -125,10 +141,7 @@ def _inspect_csv(
     dialect = replace(dialect, decimal_mark=marks.decimal)
     given = _exact_in_csv(file, options, dialect, stored)
     if ambiguous := marks.ambiguous.intersection(given):
-        raise InputError(
-            f"{file.name}: the points in column {min(ambiguous)!r} may separate thousands: use "
-            f"{ambiguous_points(min(ambiguous))}"
-        )
+        raise points_error(file.name, min(ambiguous))
     new_reader = partial(CsvReader, options=options, dialect=dialect, exact=given)
     reader = new_reader(file)
     names, counted = reader.names, file.on_bad_row is not None
@@ -146,7 +159,7 @@ def _inspect_csv(
         if scan.rows and not counted and (not whole or scan.is_final):
             break
     columns = list(zip(names, scan.types, strict=True))
-    if file.rules.since_0_8 and scan.rows:
+    if file.rules.since_0_8:
         unnamed = set(reader.unnamed).difference(stored)
         empty = tuple(name for name, types in columns if name in unnamed and not types)
         columns = [(name, types) for name, types in columns if name not in empty]
@@ -161,6 +174,7 @@ def _inspect_csv(
         fitting=tuple(types for _, types in columns),
         options=scan.hints,
         dialect=dialect,
+        assumed_points=marks.assumed.difference(options.types),
         is_sample=not (whole or counted),
         notes=reader.notes,
         inspected_rows=scan.rows,
