@@ -37,7 +37,7 @@ OTHER_PRODUCTS = {
     "Ibis": "as_interval as_unit asof_join create_database create_view re_extract read_parquet "
     "to_parquet connection.disconnect ibis.memtable ibis.udf.scalar.pyarrow",
     "pandas": "observed= read_pandas preserve_index= reset_index sort_values to_pandas",
-    "pyarrow": "large_string month_day_nano_interval unify_dictionaries",
+    "pyarrow": "large_string month_day_nano_interval",
     "DataFusion and DuckDB": "regexp_matches try_cast file_type=",
     "Dask and Ray": "--resources Client.upload_file distributed.comm.timeouts.tcp runtime_env",
     "Delta and Iceberg": "convert_to_deltalake remove_orphan_files PYICEBERG_CATALOG__PROD__URI",
