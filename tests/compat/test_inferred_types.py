@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar import CsvOptions, OutputError, flow, run_shuffle
+from laminar import flow, run_shuffle
 from tests.compat import programs
 from tests.compat.generate import SLOW_WORKERS
 from tests.compat.releases import release
@@ -60,12 +60,8 @@ def options(folder, **more):
 
 def test_append(kind, tmp_path):
     release("964ac68").run("-c", f"import laminar; laminar.run_shuffle(**{options(tmp_path)})")
-    if kind == "parquet":  # INT96 now has another unit and a zone
-        with pytest.raises(OutputError, match=r"column 'k' as timestamp\[ns\]"):
-            run_shuffle(**options(tmp_path), append=True)
-    else:
-        run_shuffle(**options(tmp_path), append=True)
-    check(tmp_path / "out", kind, dict.fromkeys(range(96), 1 if kind == "parquet" else 2))
+    run_shuffle(**options(tmp_path), append=True)
+    check(tmp_path / "out", kind, dict.fromkeys(range(96), 2))
 
 
 def test_append_to_folders(kind, tmp_path):
@@ -76,13 +72,8 @@ def test_append_to_folders(kind, tmp_path):
         return Counter((it.parent, it.name[:10]) for it in (tmp_path / "out").rglob("*.parquet"))
 
     before = places()
-    with pytest.raises(OutputError, match="is in a folder whose 'k' is not"):
-        run_shuffle(**given, append=True)
-    assert places() == before
-    if kind == "csv":
-        declared = {"csv": CsvOptions(types={"k": "text"}), "folder_types": {"zip": "int32"}}
-        run_shuffle(**given, **declared, append=True)
-        assert places() == before + before
+    run_shuffle(**given, append=True)
+    assert places() == before + before
 
 
 def stop_and_resume(old, given, tmp_path):

@@ -32,7 +32,7 @@ def test_stored_versions_are_read(version):
     stored.check_options(SPEC)
     stored.check_plan(dataclasses.replace(PLAN, notes=("a reworded note",)))
     division = tuple((split.source, split.pieces, split.size_bytes) for split in PLAN.splits)
-    rules = {2: Rules.RELEASE_0_1, 5: Rules.RELEASE_0_3, 6: Rules.CURRENT}.get(
+    rules = {2: Rules.RELEASE_0_1, 5: Rules.RELEASE_0_3, 6: Rules.RELEASE_0_4}.get(
         version, Rules.RELEASE_0_2
     )
     assert stored.request(SPEC, "left") == PlanRequest(

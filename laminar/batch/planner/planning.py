@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import groupby
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from laminar.batch.planner.category_order import category_order, with_plain_values
 from laminar.batch.planner.hot_partitions import spread_hot_partitions
@@ -44,7 +44,7 @@ from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
 from laminar.io.read.inspection import check_report_path
 from laminar.io.read.parquet.siblings import Siblings
-from laminar.io.read.plan import Plan
+from laminar.io.read.plan import Plan, Rules
 from laminar.io.read.selection import (
     Selection,
     can_prune,
@@ -60,6 +60,13 @@ from laminar.io.read.text.csv_types import is_undecided
 from laminar.io.read.text.records import EmptyFileError
 from laminar.io.read.where.row_filter import columns_in, likely_matches
 from laminar.io.schema import selected, unpack_schema
+
+_EARLIER_RULES: Final = {
+    "0.3": Rules.RELEASE_0_3,
+    "0.2": Rules.RELEASE_0_2,
+    "0.1": Rules.RELEASE_0_1,
+}
+"""The inference rules of earlier releases, in the order in which the planner falls back to them."""
 
 
 def make_plan(
@@ -77,6 +84,33 @@ def make_plan(
     :class:`~laminar.errors.UnsupportedKeyError` for a key type without defined equality.
     """
     request = resumed or PlanRequest(spec, whole_csv)
+    try:
+        return _plan_shuffle(request, dry_run)
+    except OutputError:
+        is_new_append = spec.writing.append and not resumed
+        if not (is_new_append and (plan := _plan_for_earlier_output(request, dry_run))):
+            raise
+        return plan
+
+
+def _plan_for_earlier_output(request: PlanRequest, dry_run: bool) -> Plan | None:
+    """Plan an append to the stored output of a release that inferred other types, if any fits."""
+    files = {file.name for file in find_files(request).files}
+    for release, rules in _EARLIER_RULES.items():
+        with suppress(LaminarError):  # the caller has the error to report
+            earlier = replace(request, rules=rules)
+            if {file.name for file in find_files(earlier).files} != files:
+                continue  # those rules would skip some files, or read uncommitted ones
+            plan = _plan_shuffle(earlier, dry_run)
+            note = (
+                f"column names and types are inferred as in Laminar {release}, "
+                "to match the existing output"
+            )
+            return replace(plan, notes=(*plan.notes, note))
+    return None
+
+
+def _plan_shuffle(request: PlanRequest, dry_run: bool) -> Plan:
     spec = request.spec
     listing = find_files(request, grouped=spec.reading.where is not None and may_group(spec))
     file_names = [file.name for file in listing.files]
