@@ -138,6 +138,15 @@ def damaged(source_name: str) -> InputError:
     )
 
 
+def byte_pieces(source: SourceFile, piece_bytes: int, first: int) -> tuple[Piece, ...]:
+    """Divide a text file into ranges, which are numbered from ``first``."""
+    size = source.size_bytes
+    return tuple(
+        Piece(number, None, min(piece_bytes, size - start))
+        for number, start in enumerate(range(0, size, piece_bytes), first)
+    )
+
+
 def schema_keys(facts: Sequence[FileFacts]) -> list[bytes]:
     """For each file, a value that is equal if the columns are. Small files share one schema."""
     keys: dict[int, bytes] = {}

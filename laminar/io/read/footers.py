@@ -27,8 +27,9 @@ from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import FORMATS
 from laminar.io.read.sources import SourceFile, local_path
 from laminar.io.read.text.bad_rows import BadRows
+from laminar.io.read.text.csv_samples import inspect_csv
+from laminar.io.read.text.json_samples import inspect_json
 from laminar.io.read.text.records import TextFile
-from laminar.io.read.text.text_samples import inspect_csv, inspect_json
 from laminar.io.schema import without
 
 SAMPLE_BYTES: Final = 1 << 20
@@ -69,7 +70,7 @@ def inspect(
     With ``sample_int96`` the first rows decide the unit of INT96 columns, and reading may raise
     :class:`~laminar.errors.ColumnTypeError`. With ``bad_rows``, text files are scanned completely
     and their malformed rows are added to it. A column of a text file that is ``stored`` in the
-    output has that type. For ``measure`` and ``kinds``, see ``text_samples.inspect_json``.
+    output has that type. For ``measure`` and ``kinds``, see ``json_samples.inspect_json``.
     """
     if source.is_empty_table and source.schema is not None:
         schema = _table_columns(source.schema, source)

@@ -1,4 +1,4 @@
-"""Schema inference for text files, from their first block or from all rows.
+"""Schema inference for CSV files, from their first block or from all rows.
 
 When bad rows are skipped, the whole file is scanned and its piece gets the number of good rows.
 The reader checks that number, so it cannot drop a row that the report does not list.
@@ -20,11 +20,11 @@ from laminar.errors import InputError
 from laminar.io.conversion import exact
 from laminar.io.input_options import CsvOptions
 from laminar.io.memory_budget import RECORD_BYTES_MIN
-from laminar.io.nested import FieldPath, is_text, leaves
-from laminar.io.read.file_facts import FileFacts, Piece, row_bytes_of
+from laminar.io.nested import is_text
+from laminar.io.read.file_facts import FileFacts, Piece, byte_pieces, row_bytes_of
 from laminar.io.read.plan import CsvDialect
 from laminar.io.read.sources import SourceFile
-from laminar.io.read.text import csv_pieces, json_blocks
+from laminar.io.read.text import csv_pieces
 from laminar.io.read.text.csv_dialect import HEAD_BYTES, dialect_of, head_of
 from laminar.io.read.text.csv_hints import (
     Hint,
@@ -36,14 +36,9 @@ from laminar.io.read.text.csv_hints import (
 from laminar.io.read.text.csv_marks import Marks, marks_of, may_have_other_marks
 from laminar.io.read.text.csv_reader import CsvReader
 from laminar.io.read.text.csv_types import Types, candidates, order_of, stands_for, type_named
-from laminar.io.read.text.json_fields import SPARSE_NOTE
-from laminar.io.read.text.json_reader import JsonReader, replace_types
-from laminar.io.read.text.json_types import nested_kinds
-from laminar.io.read.text.records import EmptyFileError, TextFile
+from laminar.io.read.text.records import TextFile
 
 SCAN_THREADS_MAX: Final = 8
-
-_EMPTY_OBJECT: Final = pa.struct([])
 
 
 @dataclass(slots=True)
@@ -149,7 +144,7 @@ def _inspect_csv(
     scan = _CsvScan([reader.types.fitting(name, nothing) for name in names], marks.ambiguous)
     divided: tuple[Piece, ...] = ()
     if csv_pieces.is_divisible(file, options):
-        divided = _pieces(source, csv_pieces.PIECE_BYTES, 1)
+        divided = byte_pieces(source, csv_pieces.PIECE_BYTES, 1)
     for batch in reader.batches():
         scan.add(batch, reader)
         if whole and divided:
@@ -233,77 +228,3 @@ def _scan_pieces(
         sample.hints = scan.hints | sample.hints
     sample.types = list(candidates(columns).values())
     return True
-
-
-def inspect_json(
-    source: SourceFile,
-    file: TextFile,
-    whole: bool,
-    wanted: Collection[str] | None,
-    declared: Mapping[str, str],
-    stored: Mapping[str, pa.DataType],
-    *,
-    measure: bool,
-    kinds: Mapping[FieldPath, str] | None,
-) -> FileFacts:
-    """The columns of a JSON file; those that are not ``wanted`` may be missing.
-
-    With ``measure``, the digits of all numbers are counted. Rows with other ``kinds`` are bad.
-    """
-    given: dict[str, pa.DataType] = {}
-    for name, kind in stored.items():
-        if is_text(kind):
-            given[name] = pa.string()
-        elif exact.is_parsed(kind):
-            given[name] = kind
-    given |= {name: type_named(kind, "--json-types") for name, kind in declared.items()}
-    given = {name: kind for name, kind in given.items() if wanted is None or name in wanted}
-    reader = JsonReader(file, None, wanted, pa.schema([]), given)
-    kinds = {**(kinds or {}), **nested_kinds(stored)}
-    counted = file.on_bad_row is not None
-    rows = size_bytes = 0
-    for block_rows, block_bytes in reader.infer(measure=measure, kinds=kinds):
-        rows, size_bytes = rows + block_rows, size_bytes + block_bytes
-        if not (whole or counted or measure):
-            break
-    if not rows:
-        raise EmptyFileError(f"{source.name}: the file has no JSON objects")
-    found = pa.schema(
-        column.with_type(given.get(column.name, column.type)) for column in reader.schema
-    )
-    schema = found
-    if not schema.names and wanted is None:
-        raise InputError(
-            f"{source.name}: its JSON objects have no fields: remove it from the input"
-        )
-    if schema.names and not file.rules.legacy:  # Parquet cannot store a struct without fields
-        schema = pa.schema(replace_types(pa.struct(schema), _EMPTY_OBJECT.equals, pa.null()))
-    notes = tuple(
-        f"column {field.name!r}: objects that are empty in all rows become null"
-        for field, before in zip(schema, found, strict=True)
-        if field != before and (wanted is None or field.name in wanted)
-    )
-    if reader.has_many_fields:
-        notes += (SPARSE_NOTE,)
-    pieces: tuple[Piece, ...] = (Piece(0, rows if counted else None, source.size_bytes),)
-    if not counted and json_blocks.is_divisible(file):
-        pieces = _pieces(source, json_blocks.PIECE_BYTES, 0)
-    return FileFacts(
-        source,
-        schema,
-        pieces,
-        max(size_bytes / rows, row_bytes_of(pa.schema(leaves(schema)))),
-        notes=notes,
-        precision=reader.precision,
-        inspected_rows=rows,
-        exact=tuple(name for name in schema.names if name in given),
-        votes=reader.votes,
-    )
-
-
-def _pieces(source: SourceFile, piece_bytes: int, first: int) -> tuple[Piece, ...]:
-    size = source.size_bytes
-    return tuple(
-        Piece(number, None, min(piece_bytes, size - start))
-        for number, start in enumerate(range(0, size, piece_bytes), first)
-    )
