@@ -7,7 +7,7 @@ from laminar.io.commit.outputs import STARTS_OVER
 from laminar.query.script import Session, TimeFallback
 
 PAGE = Path(__file__).parents[2] / "docs/design/sql.md"
-SET_BY_THE_CALLER = {"parameters", "time_zone", "declared_types"}
+SET_BY_THE_CALLER = {"parameters", "time_zone", "declared_types", "doubts"}
 
 
 def test_the_design_page_names_each_error_and_each_fallback():

@@ -69,7 +69,7 @@ def test_invalid_parameters_and_zones_are_refused(keys):
     with pytest.raises(ConfigError, match=r"parameter \$n has no SQL type"):
         laminar.sql("select $n", params={"n": object()})
     with pytest.raises(ConfigError, match="a mapping or a list"):
-        laminar.sql("select $1", params="text")
+        laminar.sql("select $1", params=5)
     for zone in ("Mars/Olympus", "+25:00", "", "../UTC"):
         with pytest.raises(ConfigError, match="unknown time zone"):
             laminar.sql("select 1", time_zone=zone)

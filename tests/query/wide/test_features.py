@@ -17,7 +17,7 @@ GRID = {"shape": [2, 2], "dtype": "float32", "_type": "Array2D"}
 CASES = {
     "select label as pet, 1 - label as label from t order by id": {"pet": PETS},
     "select t.label a, u.label b from t left join u using (id)": {"a": PETS, "b": MOODS},
-    "select label, grid from t union all select label, grid from u": {"grid": GRID},
+    "select label, grid from t union all select id, grid from u": {"grid": GRID},
     "select * from t where id > 9": {"label": PETS, "grid": GRID},
     "select id as label from t": {},
     "select distinct (label) as label from t limit 1": {"label": PETS},
