@@ -243,15 +243,25 @@ class _Search:
             return
         was_read = partial(self._was_read, place)
         matches = matches_of(place.listing, was_read, path, pattern) if pattern else [path]
+        any_format = bool(pattern) and pattern[-1].endswith("*") and self._rules.since_0_8
         for match in sorted(set(matches)):
             if found := place.listing.entry(match):
-                yield from self._visit(place, match, found, inside=True)
+                yield from self._visit(place, match, found, inside=True, any_format=any_format)
 
     def _visit(
-        self, place: _Place, path: str, entry: Entry, *, inside: bool = False
+        self,
+        place: _Place,
+        path: str,
+        entry: Entry,
+        *,
+        inside: bool = False,
+        any_format: bool = False,
     ) -> Iterator[SourceFile]:
-        """The files at or below a path, which may be ``inside`` a table if it was not walked to."""
-        could_be_data = entry.is_folder or self._kinds.of(path) in ("parquet", None)
+        """The files at or below a path, which may be ``inside`` a table if it was not walked to.
+
+        A file that was chosen by an extension other than Parquet's is no part of a table.
+        """
+        could_be_data = any_format or entry.is_folder or self._kinds.of(path) in ("parquet", None)
         if could_be_data and (inside or entry.is_link) and (table := self.table_above(place, path)):
             yield from self._live_files(place, path, *table)
             return
@@ -289,6 +299,7 @@ class _Search:
             )
         if where not in self._committed:
             self._committed[where] = spark_sink.CommittedFiles(where, _names_in(named, root, log))
+        self.notes = [f"only the files that {where} lists are read"]
         return os.path.join(folder, name)[len(root) :].lstrip("/") in self._committed[where]
 
     def file_log(self, place: _Place, folder: str) -> tuple[str, str] | None:

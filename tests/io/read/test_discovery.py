@@ -4,6 +4,8 @@ import os
 import random
 from urllib.parse import quote
 
+import deltalake
+import pyarrow as pa
 import pytest
 
 from laminar.errors import InputError
@@ -132,6 +134,23 @@ def test_any_path_into_a_hudi_table_is_refused(tmp_path, given):
     write(tmp_path, "t/.hoodie/hoodie.properties", "t/2026/a.csv")
     with pytest.raises(InputError, match=r"\.hoodie belongs to a Hudi table"):
         found_in(tmp_path, given)
+
+
+def test_a_file_that_the_log_of_a_spark_sink_has_deleted_is_not_read(tmp_path):
+    write(tmp_path, "t/a.csv", "t/b.csv")
+    (log := tmp_path / "t/_spark_metadata").mkdir()
+    (log / "0").write_text('v1\n{"path": "/t/a.csv"}\n{"path": "/t/b.csv"}')
+    (log / "1").write_text('v1\n{"path": "/t/a.csv", "action": "delete"}')
+    assert found_in(tmp_path, "t") == {"t/b.csv"}
+    with pytest.raises(InputError, match=r"only the files that .*_spark_metadata lists"):
+        found_in(tmp_path, "t/a.csv")
+
+
+def test_a_glob_without_an_extension_finds_no_stray_file_in_a_table(tmp_path):
+    deltalake.write_deltalake(tmp_path / "t", pa.table({"x": [1]}))
+    write(tmp_path, "t/export.csv")
+    assert found_in(tmp_path, "t/*") == found_in(tmp_path, "t")
+    assert found_in(tmp_path, "t/*.csv") == {"t/export.csv"}
 
 
 @pytest.mark.parametrize("seed", range(5))

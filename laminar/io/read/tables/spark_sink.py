@@ -27,15 +27,16 @@ class CommittedFiles:
     """Reads the files ``names`` of the ``log``. Raises ``InputError`` or ``OSError``."""
 
     def __init__(self, log: str, names: Iterable[str]) -> None:
-        self._paths: dict[str, list[str]] = defaultdict(list)
+        self._paths: dict[str, dict[str, bool]] = defaultdict(dict)
+        """By the file's name and path, whether its latest entry adds it."""
         batches = filter(None, map(_BATCH.fullmatch, names))
         for batch in sorted(batches, key=lambda batch: -int(batch[1])):
             name = below(log, batch[0])
             text = on_filesystem(name, lambda files, path: files.open_input_file(path).read())
             try:
-                for entry in map(json.loads, text.splitlines()[1:]):
-                    path = unquote(entry["path"])
-                    self._paths[posixpath.basename(path)].append(f"/{path}")
+                for entry in map(json.loads, reversed(text.splitlines()[1:])):
+                    path, is_added = unquote(entry["path"]), entry.get("action") != "delete"
+                    self._paths[posixpath.basename(path)].setdefault(f"/{path}", is_added)
             except (LookupError, TypeError, ValueError) as error:
                 raise InputError(f"{name}: not a commit log of Spark: {error}") from error
             if batch[2]:
@@ -43,5 +44,5 @@ class CommittedFiles:
 
     def __contains__(self, relative: str) -> bool:
         """The log has absolute paths, but the folder may have moved since."""
-        paths = self._paths.get(posixpath.basename(relative), ())
-        return any(path.endswith(f"/{relative}") for path in paths)
+        paths = self._paths.get(posixpath.basename(relative), {})
+        return any(paths[path] for path in paths if path.endswith(f"/{relative}"))
