@@ -132,6 +132,33 @@ def test_a_float32_is_found_by_its_shortest_text(seed, table):
     }
 
 
+def test_a_float32_is_found_after_a_literal_has_widened_it(table):
+    inputs = table(id=[0, 1, 2], x=pa.array([0.1, 0.2, None], pa.float32()), d=[0.1] * 3)
+    expected = {
+        "coalesce(x, 0.0) = 0.1": [True, False, False],
+        "coalesce(x, 0.1) in (0.1, 0.3)": [True, False, True],
+        "filled <= 0.1": [True, False, True],
+        "greatest(x, 0.0) = 0.2": [False, True, False],
+        "case when id > 1 then 0.2 when id > 0 then null else x end = 0.1": [True, None, False],
+        "coalesce(x, d) = 0.1": [False, False, True],
+        "x::double = 0.1": [False, False, None],
+    }
+    items = ", ".join(f"{item} as c{n}" for n, item in enumerate(expected))
+    text = f"select {items} from (select *, coalesce(x, -1.5) as filled from t) order by id"
+    found = run(text, inputs, workers=1).table.to_pydict().values()
+    assert dict(zip(expected, found, strict=True)) == expected
+
+
+@pytest.mark.parametrize("key", ["m", "struct(m)", "m >= [[0.0]]"])
+def test_lists_of_lists_are_sorted_by_value_or_refused(key, table):
+    text = f"select id from t order by {key}, id"
+    inputs = table(id=[0, 1, 2, 3], m=[[[math.nan], None], [[0.0, None]], [[-1.0]], [[-2.0]]])
+    expected = [2, 3, 0, 1] if ">=" in key else [3, 2, 1, 0]
+    assert run(text, inputs, workers=1).table["id"].to_pylist() == expected
+    with pytest.raises(QueryError, match="flatten it first"):
+        run(text, table(id=[0, 1], m=[[[0.0]], [[-0.0]]]), workers=1)
+
+
 def test_a_number_beyond_float32_is_not_rounded_to_zero_or_infinity(table):
     inputs = table(x=pa.array([0, math.inf], pa.float32()))
     text = "select count(*) from t where x in ($1, $2, 1.0e300)"

@@ -8,6 +8,8 @@ these results::
     interval   the length in nanoseconds, as a decimal
     list       the list with canonical floats
     struct     the struct with canonical fields, if it contains floats
+
+A list of lists has no canonical form, so it is refused if its floats are not canonical already.
 """
 
 from __future__ import annotations
@@ -22,9 +24,13 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.barriers import fail_if
 
 NANOSECONDS_PER_UNIT: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 
+_NOT_CANONICAL: Final = (
+    "a list of lists with -0.0 or a negative nan cannot be compared here: flatten it first"
+)
 _MEASURED: Final = "MEASURED"
 _LENGTH_TYPE: Final = "Decimal128(38, 0)"
 _FACTOR_TYPE: Final = "Decimal128(19, 0)"
@@ -55,9 +61,12 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
     if pat.is_interval(data_type):
         catalog.faults.add(Fault.INTERVALS)
         return value.args[1] if value.op == _MEASURED else _interval_length(value)
-    if _is_float_list(data_type):
+    if (depth := float_list_depth(data_type)) == 1:
         catalog.faults.add(Fault.FLOATS)
         return _canonical_list(value, storage(data_type).field(0).type)
+    if depth > 1:
+        floats = _flattened(value, depth)
+        return fail_if(ex.infix("<>", floats, canonical(floats, catalog)), _NOT_CANONICAL, value)
     if has_nested_floats(data_type):
         return _canonical_struct(value, cast("pa.StructType", data_type), catalog)
     return value
@@ -72,12 +81,15 @@ def equality_key(value: Expr, catalog: Catalog) -> Expr:
     depth = float_list_depth(catalog.type_of(value))
     if depth < 2:
         return canonical(value, catalog)
-    floats = value
-    for _ in range(depth - 1):
-        floats = ex.call("flatten", ex.call("array_compact", floats))  # a null may hide values
     shape = ex.cast(value, "List(" * depth + "Boolean" + ")" * depth)
-    key = ex.call("struct", canonical(floats, catalog), shape)
+    key = ex.call("struct", canonical(_flattened(value, depth), catalog), shape)
     return ex.case(ex.postfix("IS NOT NULL", value), key)
+
+
+def _flattened(lists: Expr, depth: int) -> Expr:
+    for _ in range(depth - 1):
+        lists = ex.call("flatten", ex.call("array_compact", lists))  # a null may hide values
+    return lists
 
 
 def float_list_depth(data_type: pa.DataType) -> int:
@@ -111,9 +123,9 @@ def float_literal(text: str, data_type: pa.DataType) -> Expr:
 
 
 def has_nested_floats(data_type: pa.DataType) -> bool:
-    """Whether ``data_type`` is a list of floats, or a struct that contains floats."""
+    """Whether ``data_type`` is lists around floats, or a struct that contains floats."""
     if not pat.is_struct(data_type):
-        return _is_float_list(data_type)
+        return float_list_depth(data_type) > 0
     fields = data_type.fields
     return any(pat.is_floating(field.type) or has_nested_floats(field.type) for field in fields)
 
@@ -123,12 +135,6 @@ def is_plain_list(data_type: pa.DataType) -> bool:
     return (
         pat.is_list(data_type) or pat.is_large_list(data_type) or pat.is_fixed_size_list(data_type)
     )
-
-
-def _is_float_list(data_type: pa.DataType) -> bool:
-    if isinstance(data_type, pa.BaseExtensionType):
-        data_type = data_type.storage_type
-    return is_plain_list(data_type) and pat.is_floating(data_type.field(0).type)
 
 
 def nanoseconds_of_minute(interval: Expr) -> Expr:

@@ -54,10 +54,8 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
         return node
     operand_types = [catalog.type_of(operand) for operand in node.args]
     depths = {float_list_depth(kind) for kind in operand_types if not pat.is_null(kind)}
-    if len(depths) == 1 and min(depths) > 1:
-        if node.op in _EQUALITIES:
-            return node.with_args(equality_key(operand, catalog) for operand in node.args)
-        return _expand_nullif(node, catalog) if node.op == "nullif" else node
+    if len(depths) == 1 and min(depths) > 1 and node.op in _EQUALITIES:
+        return node.with_args(equality_key(operand, catalog) for operand in node.args)
     if not any(map(_needs_canonical_form, operand_types)):
         return node
 

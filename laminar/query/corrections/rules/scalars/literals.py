@@ -20,6 +20,7 @@ from laminar.query.corrections.rules.times.units import innermost
 _EXACT: Final = Context(prec=100)
 _EXACT_OPERATIONS: Final = {"+": _EXACT.add, "-": _EXACT.subtract, "*": _EXACT.multiply}
 _COMPARING: Final = (*ex.COMPARISONS, "IN", "nullif", "greatest", "least")
+_CHOOSING: Final = ("coalesce", "nvl", "ifnull", "greatest", "least")
 _SINGLE_MAGNITUDES: Final = (1e-45, 3.4028235e38)
 _DECIMAL128_DIGITS_MAX: Final = 38
 _DECIMAL256_DIGITS_MAX: Final = 76
@@ -93,14 +94,37 @@ def round_to_single_precision(node: Expr, catalog: Catalog) -> Expr:
     compared = node.args[:2] if is_search else node.args
     if not any(operand.is_constant or operand.op == "make_array" for operand in compared):
         return node
-    types = [innermost(catalog.type_of(operand)) for operand in compared]
-    if pa.float32() not in types:
+    if not any(_is_single(operand, catalog) for operand in compared):
         return node
     rounded = tuple(_rounded(operand, catalog) for operand in compared)
     if rounded == compared:
         return node
     catalog.faults.add(Fault.FLOATS)
     return node.with_args([*rounded, *node.args[len(compared) :]])
+
+
+def _is_single(value: Expr, catalog: Catalog) -> bool:
+    """Whether ``value`` has 32-bit floats, even if widened, as in ``coalesce(x, 0.0)``."""
+    pending, seen, has_singles = [value], set(), False
+    while pending:
+        if (node := pending.pop()) in seen:
+            continue
+        seen.add(node)
+        if (data_type := innermost(catalog.type_of(node))) == pa.float32():
+            has_singles = True
+        elif node.key in ("NULL", "0") or (node.is_constant and _rounded(node, catalog) != node):
+            continue
+        elif data_type != pa.float64() or node.op in catalog.user_functions:
+            return False
+        elif isinstance(node, ex.Column) and isinstance(node.origin, Expr):
+            pending.append(node.origin)
+        elif node.op == "arrow_cast" == node.args[0].op:  # it may be a result of _rounded
+            pending.append(node.args[0])
+        elif node.op in (*_CHOOSING, "CASE"):
+            pending += ex.case_results(node) if node.op == "CASE" else node.args
+        else:
+            return False
+    return has_singles
 
 
 def _rounded(value: Expr, catalog: Catalog) -> Expr:
@@ -114,6 +138,8 @@ def _rounded(value: Expr, catalog: Catalog) -> Expr:
     elif value.op == "PARAMETER" and data_type in (pa.float64(), pa.list_(pa.float64())):
         given = catalog.value_of(value)
         numbers = given if isinstance(given, list) else [given]
+    elif data_type == pa.float64() and not value.is_constant and _is_single(value, catalog):
+        numbers = []
     else:
         return value
     low, high = _SINGLE_MAGNITUDES
