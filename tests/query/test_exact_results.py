@@ -140,6 +140,10 @@ def test_a_float32_is_found_after_a_literal_has_widened_it(table):
         "filled <= 0.1": [True, False, True],
         "greatest(x, 0.0) = 0.2": [False, True, False],
         "case when id > 1 then 0.2 when id > 0 then null else x end = 0.1": [True, None, False],
+        "nullif(x, 0.0) = 0.1": [True, False, None],
+        "x = '0.1'": [True, False, None],
+        "x in ('0.2', '7')": [False, True, None],
+        "x = 0.1::decimal(2, 1)": [True, False, None],
         "coalesce(x, d) = 0.1": [False, False, True],
         "x::double = 0.1": [False, False, None],
     }

@@ -11,6 +11,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.io.nested import is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -20,7 +21,7 @@ from laminar.query.corrections.rules.times.units import innermost
 _EXACT: Final = Context(prec=100)
 _EXACT_OPERATIONS: Final = {"+": _EXACT.add, "-": _EXACT.subtract, "*": _EXACT.multiply}
 _COMPARING: Final = (*ex.COMPARISONS, "IN", "nullif", "greatest", "least")
-_CHOOSING: Final = ("coalesce", "nvl", "ifnull", "greatest", "least")
+_CHOOSING: Final = ("coalesce", "nvl", "ifnull", "nullif", "greatest", "least")
 _SINGLE_MAGNITUDES: Final = (1e-45, 3.4028235e38)
 _DECIMAL128_DIGITS_MAX: Final = 38
 _DECIMAL256_DIGITS_MAX: Final = 76
@@ -133,8 +134,9 @@ def _rounded(value: Expr, catalog: Catalog) -> Expr:
     data_type = catalog.type_of(value)
     if value.op == "NUMBER" and "." in value.key:
         numbers = [float(value.key.strip("()"))]
-    elif value.op == "PARAMETER" and pat.is_decimal(data_type):
-        numbers, data_type = [float(catalog.value_of(value) or 0)], pa.float64()
+    elif value.is_constant and (pat.is_decimal(data_type) or is_text(data_type)):
+        number = ex.call("arrow_try_cast", value, ex.string("Float64"))
+        numbers, data_type = [catalog.value_of(number)], pa.float64()
     elif value.op == "PARAMETER" and data_type in (pa.float64(), pa.list_(pa.float64())):
         given = catalog.value_of(value)
         numbers = given if isinstance(given, list) else [given]
