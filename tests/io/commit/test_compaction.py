@@ -81,7 +81,7 @@ def test_a_part_of_the_files_or_columns_is_refused(job, request, tmp_path):
         with pytest.raises(laminar.OutputError, match="does not read: use the whole partition"):
             target.compact(job, data)
     with pytest.raises(laminar.OutputError, match="the values of column 'v'"):
-        target.compact("shuffle", target.name, select=["id", "p", "q"])
+        target.compact(job.replace("sql", "shuffle"), target.name, select=["id", "p", "q"])
     assert target.rows() == ROWS
     target.compact(job, file.parent)
     assert target.rows() == ROWS

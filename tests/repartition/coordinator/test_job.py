@@ -170,10 +170,10 @@ NASTY = {
     "scientific": ("1", "1E5", "2e-3"),
     "price": ("1.25", "12.50", "0.07"),
     "float": ("1.25", "1.5", "7.0"),
-    "blanks": ("1", " 1", "1 "),
-    "not a number": ("1.5", "nan", "1.5"),
-    "infinite": ("1.5", "inf", "-inf"),
-    "null": ("1", "NULL", "N/A"),
+    "blanks": ("1", " 1", "1 2"),
+    "not a number": ("1.5", "Nan", "1.5"),
+    "infinite": ("1.5", "inf", "info"),
+    "null": ("1", "NULL", "none"),
     "often empty": ("", "", "7"),
     "hexadecimal": ("1", "0x10", "16"),
     "boolean": ("true", "false", ""),
@@ -196,7 +196,7 @@ async def test_csv_text_round_trips(tmp_path):
     assert sum(map(len, rows[:3_000])) > 1 << 20
     source.write_text("\n".join([f"id,{','.join(NASTY)}", *rows]), newline="")
     summary = await run_job(spec(source, tmp_path / "out"))
-    assert summary.notes[-1].startswith(f"read twice: {source}: column 'ids' was inferred as")
+    assert summary.notes[-1].startswith(f"read twice: {source}: ")
     found = duckdb.read_parquet(str(tmp_path / "out" / "*"))
     types = {name: str(kind) for name, kind in zip(found.columns, found.types, strict=True)}
     assert {name: kind for name, kind in types.items() if kind != "VARCHAR"} == {

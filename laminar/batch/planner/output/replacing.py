@@ -53,7 +53,7 @@ def check_replacement(
         )
     for (reader, _), files in zip(inputs, listings, strict=True):
         if own := {name: file for name, file in files.items() if name in removed}:
-            _check_columns(spec, next(iter(own.values())))
+            _check_columns(spec, reader.reading.select, next(iter(own.values())))
             if _may_divide_partitions(spec, reader, own.values()):
                 matching = count(reader, list(own.values()))
                 touched = removed_with({name for name in own if matching.get(own[name].name)})
@@ -117,10 +117,10 @@ def _may_divide_partitions(spec: JobSpec, reader: JobSpec, files: Collection[Sou
     return any(not columns.issubset(dict(named or file.partition_values)) for file in files)
 
 
-def _check_columns(spec: JobSpec, file: SourceFile) -> None:
-    """A table fills a column that a shuffle does not select with nulls."""
-    if spec.compute is None and spec.reading.select is not None and file.schema is not None:
-        for name in sorted(set(file.schema.names).difference(spec.reading.select)):
+def _check_columns(spec: JobSpec, select: Sequence[str] | None, file: SourceFile) -> None:
+    """A table fills a column that the job does not select with nulls."""
+    if select is not None and file.schema is not None:
+        for name in sorted(set(file.schema.names).difference(select)):
             remedy = f"omit {spell('--select')}"
             raise _unread_error(spec, f"the values of column {name!r}", remedy)
 
