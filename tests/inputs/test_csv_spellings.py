@@ -190,10 +190,18 @@ def test_an_ambiguous_column_is_copied_but_not_ordered(tmp_path, seed, spelling)
         ("id;x\n1;1.234.567\n2;12.500\n", [1234567, 12500]),
         ("id,x\n1,1.234\n2,999\n", [1.234, 999]),
         ("id;x, net\n1;9,5\n", [9.5]),
-        ("id\n9,5\n10\n", [9.5, 10]),
+        ("id\n9,5\n10\n0,5\n", [9.5, 10, 0.5]),
+        ("id;x;y, net\n2026-01-14;a;2,053.253\n", ["a"]),
         ("id;x\n1;1.234\n2;999\n", ["1.234", "999"]),
         ('id,x\n1,"1,234"\n2,999\n', ["1,234", "999"]),
-        ('id,x,y\n1,1.234,"1,2"\n', [1.234]),
+        ('id,x,y\n1,1.234,"1,2"\n', ["1.234"]),
+        ('id,x,y\n1,1.250,"38,40"\n', ["1.250"]),
+        ("id;x;y\n1;1,250;1.2\n", ["1,250"]),
+        ("Report\nid;x;y\na;b;c\n", ["b"]),
+        ("Sales, all regions\n\nid,x\n1,2\n3,4\n", [2, 4]),
+        ("Report\n\nid\n1\n2\n", [1, 2]),
+        ("id;x\nLee, Ann;Rome, IT\nRay, Bob;Oslo, NO\n", ["Rome, IT", "Oslo, NO"]),
+        ("id,x\n1,2\n\nid,x\n3,4\n", ["2", "x", "4"]),
         ('id,x\n1,"1,2"\n2,"3,10"\n', ["1,2", "3,10"]),
         ('id,x\n1,"1,05"\n2,"3,1"\n', [1.05, 3.1]),
         ('id,x,y\n1,"101,102",0.5\n2,"103,104,105",1\n', ["101,102", "103,104,105"]),
@@ -231,6 +239,14 @@ def test_a_late_row_settles_the_decimal_mark(tmp_path, late, first):
         ("ann,true,Jan 5 2024\nbo,false,Jan 6 2024\n", "line 1: .*not a header"),
         ("id,name\nAnn,NA,x\nBo,5,y\nCy,6,z\n", "line 2: expected 2 columns"),
         ("id,b\nx,y\np,q,r\n" + "a,2,3\n" * 9, "line 3: expected 2 columns"),
+        ("Report\nid;x\na;b\n", "line 1: .*title"),
+        ("id\n1\n2,3\n", "line 3: expected 1 columns"),
+        ("Report,\nid,x\na,b\n", "line 1: .*title"),
+        ("Account,Checking,\nid,name,x\n1,a,2\n", "line 1: .*title"),
+        ("id,x,,\nAnn,tbd,call,back\nBob,5,,\n", "line 1: .*title"),
+        ("id\nMain St, Rome, IT\nHigh St, Oslo, NO\n", "line 1: .*title"),
+        ("1,1e-05,-inf,$5.00,9:05\n2,0.5,1.5,$6.00,10:00\n", "line 1: .*not a header"),
+        ('id,x,y\n1,"a,1\n\n2,b,2\n3,6",3\n', "line 2: .*look like rows"),
         ("Sales,,\nid,1,2\nA,5,6\n", "line 1: .*title"),
     ],
 )
@@ -238,6 +254,11 @@ def test_no_row_is_lost_as_a_header_or_a_title(tmp_path, text, message):
     (tmp_path / "t.csv").write_text(text)
     with pytest.raises(InputError, match=message):
         read(tmp_path / "t.csv")
+
+
+def test_the_numbers_that_pandas_gives_to_columns_are_names(tmp_path):
+    (tmp_path / "t.csv").write_text(",0\n0,1.5\n1,2.5\n")
+    assert read(tmp_path / "t.csv", by="0")[0]["0"].to_pylist() == [1.5, 2.5]
 
 
 def test_a_declared_type_shows_that_numbers_are_names(tmp_path):
@@ -249,6 +270,8 @@ def test_a_declared_type_shows_that_numbers_are_names(tmp_path):
     "texts",
     [
         ["id\tx\n1\t1.234,5\n", "id\tx\n2\t1.234\n"],
+        ['id,x\n1,"1.234,50"\n', "id,x\n2,1.250\n"],
+        ["id,x\n1,Fri Jan  5 10:00:00 2024\n"],
         ["id,x\n1,09\n", "id,x\n2,010\n"],
         ["id;x\n" + "1;12\n" * 20_000 + "2;2.500\n"],
     ],
@@ -267,11 +290,11 @@ def test_an_unnamed_column_stays_if_any_file_has_a_value_in_it(tmp_path):
 
 def test_a_growing_file_whose_header_moves_is_refused(tmp_path):
     (folder := tmp_path / "in").mkdir()
-    (path := folder / "a.csv").write_text("Report\nid;a\n")
+    (path := folder / "a.csv").write_text("Report\nid|a\n")
     stream = Stream(flow.folder(folder), tmp_path / "state")
     assert len(stream.poll()) == 1
     with path.open("a") as file:
-        file.write("1;2\n")
+        file.write("1|2\n")
     with pytest.raises(InputError, match="line 2: the added rows show another header"):
         stream.poll()
 

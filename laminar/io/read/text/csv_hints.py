@@ -38,6 +38,7 @@ _TIME: Final = r"\d{1,3}:\d\d(?:[:.,]\d+)*[\w\s.+:/-]{0,32}"
 _LOOKS_TYPED: Final = re.compile(
     rf"(?!\d+(\.\d+){{3}}$){_SIGN}{_CURRENCY}?\s?{_SIGN}{_NUMBER}{_UNIT}?[-)]?"
     rf"|{_DATE}(?:[ T,]+\d[\w\s.+:/-]{{3,40}})?|{_TIME}"
+    r"|[A-Z][a-z]{2} [A-Z][a-z]{2} +\d\d? \d\d[:\d].*"
 )
 _SORTS_AS_TEXT: Final = re.compile(r"\+?\d+|\d\d:\d\d(:\d\d(\.\d+)?)?")
 """Values that have their natural order as text, if they have one length."""
@@ -105,9 +106,12 @@ def hint_for(name: str, text: Any, types: Types, reader: CsvReader) -> Hint:
 def hint_for_points(name: str, text: Any, reader: CsvReader) -> Hint:
     """The hint for one of the :attr:`~.csv_marks.Marks.ambiguous` columns."""
     values = _sample(text)
-    value = next((value for value in values if "." in value), values[0])
-    is_single = value.count(".") == 1
-    option = ambiguous_points(name) if is_single else _declaration(name, "bigint")
+    value = next((value for value in values if not value.isdigit()), values[0])
+    option = ambiguous_points(name)
+    if "," in value:
+        option = f"{spell('--csv-thousands')} , or {spell('--csv-decimal-comma')}"
+    if value.count(".") + value.count(",") > 1:
+        option = _declaration(name, "bigint")
     return Hint(option, _example(text, value, reader))
 
 

@@ -28,7 +28,8 @@ _SEPARATOR_LINE: Final = re.compile(r'("?)sep=([\t -~])\1[,;\t]*[\r\n]*', re.IGN
 _VALUE: Final = re.compile(
     r" *(?:(?P<year>(19|20)\d\d)|(?P<integer>[-+]?\d+)|(?P<boolean>(?i:true|false))"
     r"|(?P<date>(\d{1,4}[-/. ]\w{1,9}[-/. ]|[A-Z][a-z]{2,8} +\d\d?,? )\d{2,4}([ T]\d.*)?)"
-    r"|(?P<number>[-+]?\d*([.,]\d{3})*[.,]\d+([eE][-+]\d+)?)) *"
+    r"|(?P<time>\d\d?:\d\d[\d:. APM]*)|(?P<number>[-+]?[$€£]?"
+    r"((\d*([.,]\d{3})*[.,])?\d+([eE][-+]\d+)?%?|NaN|nan|inf|Infinity))) *"
 )
 _NUMBERS: Final = frozenset({"year", "integer", "number"})
 
@@ -48,6 +49,8 @@ class Layout(NamedTuple):
 class _Row(NamedTuple):
     line: int
     cells: list[str]
+    is_prose: bool = False
+    """Whether a space follows a delimiter."""
 
     @property
     def filled(self) -> int:
@@ -73,35 +76,45 @@ def layout_of(head: str, options: CsvOptions, usual: str, *, is_whole: bool) -> 
         for mark in given or DELIMITERS
         if mark in (given, usual) or (mark in start and mark not in options.quote + options.escape)
     }
-    if not (options.names or options.skip_lines):
-        for mark, rows in tables.items():
-            tables[mark] = rows[_title_rows(rows, is_expected=mark == (given or usual)) :]
-    delimiter = given or _delimiter(tables, usual, options)
-    rows = tables[delimiter]
+    finds_title = not (options.names or options.skip_lines)
+    titles = {mark: _title_rows(rows, mark) if finds_title else 0 for mark, rows in tables.items()}
+    delimiter = given or _delimiter(tables, titles, usual, options)
+    rows = tables[delimiter][titles[delimiter] :]
     if not rows or options.names:
         return Layout(delimiter, skipped)
-    if _is_data(rows[0], rows[1:]) and options.types.keys().isdisjoint(rows[0].cells):
-        raise LayoutError(
-            rows[0].line,
-            f"this looks like a row, not a header: name the columns with {spell('--csv-names')}; "
-            f"if it is the header, give one of its columns a type with {spell('--csv-types')}",
-        )
-    wider = [delimiter.join(row.cells) for row in rows if len(row.cells) > len(rows[0].cells) == 1]
-    if wider and delimiter == "," and not given and all(map(is_value, wider)):
-        return Layout(";", rows[0].line - 1)  # one column of numbers with decimal commas
-    is_padded = rows[0].extent == 1 and len(rows[0].cells) > 2
-    if (wider or is_padded) and len(rows) > 1 and rows[1].filled > 1:
-        raise LayoutError(
-            rows[0].line,
-            f"this may be a title: if the header is on line {rows[1].line}, use "
-            f"{spell('--csv-skip')} {rows[1].line - 1}; if the file has one column, use "
-            f"{spell('--csv-delimiter')} with a character that it lacks",
-        )
-    return Layout(delimiter, rows[0].line - 1)
+    first, *below = rows
+    wider = [delimiter.join(row.cells) for row in below if len(row.cells) > len(first.cells) == 1]
+    if options.types.keys().isdisjoint(first.cells):
+        others = [
+            table[1:] for mark, table in tables.items() if mark in ";\t" and mark != delimiter
+        ]
+        _check_header(first, below, others)
+    if 2 * len(wider) > len(below) and delimiter == "," and not given and all(map(is_value, wider)):
+        return Layout(";", first.line - 1)  # one column of numbers with decimal commas
+    return Layout(delimiter, first.line - 1)
+
+
+def _check_header(first: _Row, below: Sequence[_Row], others: Sequence[Sequence[_Row]]) -> None:
+    """Refuse what may be a row or a title. ``others`` is ``below`` with other delimiters."""
+    proof = f"if it is the header, give one of its columns a type with {spell('--csv-types')}"
+    if _is_data(first, below):
+        remedy = f"name the columns with {spell('--csv-names')}; {proof}"
+        raise LayoutError(first.line, f"this looks like a row, not a header: {remedy}")
+    if not below:
+        return
+    second, *rest = below
+    is_table = len(first.cells) == 1 and any(
+        rows and all(len(row.cells) > 1 for row in rows) for rows in others
+    )
+    is_shorter = first.extent < second.extent and not is_value(",".join(second.cells))
+    is_lone = first.extent == 1 and (len(first.cells) != 2 or not any(map(is_value, second.cells)))
+    if is_table or (is_shorter and (is_lone or _names_values(second, rest))):
+        remedy = f"if the header is on line {second.line}, use {spell('--csv-skip')}"
+        raise LayoutError(first.line, f"this may be a title: {remedy} {second.line - 1}; {proof}")
 
 
 def is_value(cell: str) -> bool:
-    """Whether a cell is plainly a number, a date or a boolean."""
+    """Whether a cell is plainly a number, a date, a time or a boolean."""
     return _VALUE.fullmatch(cell) is not None
 
 
@@ -117,7 +130,7 @@ def _rows(lines: Sequence[str], skipped: int, mark: str, options: CsvOptions) ->
     )
     while (line := skipped + reader.line_num + 1) <= len(lines):
         try:
-            row = _Row(line, next(reader))
+            row = _Row(line, next(reader), f"{mark} " in lines[line - 1])
         except csv.Error:  # the reader of the file names the fault
             yield _Row(line, [])
         else:
@@ -130,8 +143,14 @@ def _usual_width(rows: Sequence[_Row]) -> int:
     return max(widths, key=lambda width: (widths[width], width), default=0)
 
 
-def _title_rows(rows: Sequence[_Row], *, is_expected: bool) -> int:
-    """The number of rows above the header. They are narrower, or end with empty cells."""
+def _title_rows(rows: Sequence[_Row], mark: str) -> int:
+    """The number of rows above the header. They are set apart, narrower, or padded."""
+    for count in range(1, min(len(rows) - 1, TITLE_LINES_MAX)):
+        titles, header, below = rows[:count], rows[count], rows[count + 1 :]
+        if header.line > titles[-1].line + 1 and below[0].line == header.line + 1:
+            has_rows = any(_is_data(title, below) for title in titles[1:])
+            if not has_rows and _names_values(header, below):
+                return count
     width = _usual_width(rows)
     if rows and rows[0].extent == width:
         return 0
@@ -144,25 +163,40 @@ def _title_rows(rows: Sequence[_Row], *, is_expected: bool) -> int:
     is_apart = header.line > titles[-1].line + 1
     if any(title.filled > max(1, extent - 1 if is_apart else extent // 2) for title in titles):
         return 0
-    if any(cell and cell in NULL_MARKERS for cell in header.cells) or _is_data(header, below):
+    if below and max(row.extent for row in below) <= max(title.extent for title in titles):
         return 0
-    if any(kinds and cell and not _kind(cell) for cell, kinds in _columns(header, below)):
+    if _names_values(header, below):
         return count
     # Without a name above values, only the shape tells a title from a header with too few names.
-    is_set_off = is_apart or 2 < len(titles[-1].cells) == width or (is_expected and extent > 2)
+    is_table = extent > 2 and (
+        len(titles[-1].cells) == width or not (header.is_prose or mark == "|")
+    )
     has_values = any(_kind(cell) not in (None, "year") for cell in header.cells)
-    return count if is_set_off and not has_values and all(it.filled == 1 for it in titles) else 0
+    is_title = (is_apart or is_table) and all(title.filled == 1 for title in titles)
+    return count if is_title and not has_values else 0
 
 
-def _delimiter(tables: dict[str, list[_Row]], usual: str, options: CsvOptions) -> str:
-    """The one that divides the first row, gives the most even rows, and cuts the fewest values."""
+def _names_values(header: _Row, below: Sequence[_Row]) -> bool:
+    """Whether a row has a word above a column of values, and nothing that only data would have."""
+    if any(cell and cell in NULL_MARKERS for cell in header.cells):
+        return False
+    columns = [(cell, kinds) for cell, kinds in _columns(header, below) if kinds]
+    is_data = any(_kind(cell) in kinds - {None} for cell, kinds in columns)
+    return not is_data and any(cell and not _kind(cell) for cell, _ in columns)
 
-    def rank(mark: str) -> tuple[bool, float]:
+
+def _delimiter(
+    tables: dict[str, list[_Row]], titles: dict[str, int], usual: str, options: CsvOptions
+) -> str:
+    """The one that divides the first row, gives the most even rows, and leaves the most values."""
+    tables = {mark: rows[titles[mark] :] for mark, rows in tables.items()}
+
+    def rank(mark: str) -> tuple[bool, bool, float]:
         first, *_ = rows = tables[mark]
         even = [row for row in rows if len(row.cells) == len(first.cells)]
         cells = [cell for row in even[not options.names :] for cell in row.cells]
-        values = sum(map(is_value, cells)) / max(1, len(cells))
-        return len(first.cells) == _usual_width(rows), len(even) / len(rows) + values
+        score = (len(even) + sum(map(is_value, cells))) / len(rows)
+        return even == rows and not titles[mark], len(first.cells) == _usual_width(rows), score
 
     dividing = [mark for mark, rows in tables.items() if rows and len(rows[0].cells) > 1]
     if options.names:
@@ -194,11 +228,13 @@ def _columns(first: _Row, below: Sequence[_Row]) -> Iterator[tuple[str, set[str 
 def _is_data(first: _Row, below: Sequence[_Row]) -> bool:
     """Whether a row has a number above each column of numbers, a date above dates, and so on.
 
-    Columns are named by consecutive years, by pandas' 0, 1, 2, and by integers above fractions.
+    Columns are named by years, by pandas' 0, 1, 2, and by integers above fractions.
     """
     if not any(map(is_value, first.cells)):
         return False
     integers = [int(cell) for cell in first.cells if _kind(cell) in ("year", "integer")]
+    if first.cells[0] == "" and integers == list(range(len(first.cells) - 1)):
+        return False
     columns = [
         (_kind(cell), kinds)
         for cell, kinds in _columns(first, below)

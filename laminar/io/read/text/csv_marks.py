@@ -29,7 +29,7 @@ _NO_LIST: Final = (
 """Numbers that can be neither a list, such as ``1,2`` or ``101,102,103``, nor an IP address."""
 
 _MAY_MATTER: Final = {
-    ",": re.compile(rb""",\d[\d.E+)-]* *["']"""),
+    ",": re.compile(rb""",\d[\d.E+)-]* *["']|\.(?<!:\d\d\.)\d{3}[,\r\n]"""),
     ";": re.compile(rb"[.,]\d"),
     "": re.compile(rb",\d|\.\d{3}\b"),
 }
@@ -69,6 +69,10 @@ class _Evidence:
             self.has_cents &= not pc.match_substring_regex(values, r",\d\d$").false_count
             self.has_groups |= bool(pc.match_substring_regex(values, "[.,].*[.,]").true_count)
 
+    def is_either(self, marks: Collection[str]) -> bool:
+        """Whether the column has one of these ``marks``, which may have either meaning."""
+        return self.fitting == MARKS and not self.seen.isdisjoint(marks)
+
     def is_number(self, delimiter: str) -> bool:
         """Between semicolons, a single comma is a decimal one."""
         return self.is_no_list or self.has_cents or (delimiter == ";" and not self.has_groups)
@@ -92,13 +96,16 @@ def marks_of(batches: Iterable[pa.RecordBatch], delimiter: str, declared: Collec
     numbers = {name for name, it in columns.items() if name in declared or it.is_number(delimiter)}
     shown = [columns[name].fitting for name in numbers if columns[name].fitting != MARKS]
     certain = frozenset[str]().union(*shown)
-    either = frozenset(
-        name for name, it in columns.items() if it.fitting == MARKS and "." in it.seen
-    )
+    either = frozenset(name for name in columns if columns[name].is_either({"."}))
     if len(certain) == 1:
-        lists = (name for name, it in columns.items() if it.has_groups and name not in numbers)
-        return Marks(min(certain), frozenset(lists), is_open=False)
-    if certain or delimiter == ";":
+        [mark] = certain
+        doubts = {name for name, it in columns.items() if it.has_groups and name not in numbers}
+        # Against the delimiter's usual mark, only a value like 1.234,5 speaks for other columns.
+        is_shown = any(columns[name].has_groups for name in numbers)
+        if delimiter + mark in (",,", ";.") and not is_shown:
+            doubts |= {name for name in columns if columns[name].is_either(MARKS - {mark})}
+        return Marks(mark, frozenset(doubts), is_open=False)
+    if certain or delimiter == ";" or any(it.fitting == {","} for it in columns.values()):
         return Marks(ambiguous=either, is_open=not certain)
     return Marks(assumed=either)
 

@@ -115,7 +115,7 @@ class Syntax:
 
         A program that quotes fields would double a quote, and prose has spaces after its commas.
         """
-        rows = [line.split(self._delimiter) for line in record.splitlines()]
+        rows = [line.split(self._delimiter) for line in record.splitlines() if line]
         if len(rows) < 2 or {*map(len, rows)} != {self.width(record)} or len(rows[0]) < 2:
             return False
         if 2 * self._quote in record or (self._delimiter + b" " in record and not self._trim):
@@ -131,6 +131,7 @@ class Syntax:
         """A fast test of :meth:`swallows_rows` on records of ``width`` fields."""
         codes = np.frombuffer(text, np.uint8)
         ends = np.flatnonzero(codes == ord("\n" if b"\n" in text else "\r"))
+        ends = ends[np.diff(ends, prepend=-1) > len(b"\r\n")]  # without blank lines
 
         def per_line(mark: bytes) -> Any:
             return np.diff(np.searchsorted(np.flatnonzero(codes == mark[0]), ends), prepend=0)
