@@ -20,6 +20,7 @@ from benchmarks.batch import join, shaped_jobs, sql, sql_clusters, sql_tpcds
 from benchmarks.contest import Contest, Contestant, Measure, Sample, log, run_contest
 from benchmarks.exchange import latency, mesh
 from benchmarks.fabric import join as task_join
+from benchmarks.inputs.files import csv_file
 from benchmarks.large import share
 from benchmarks.process import PeerMissing, descendants, terminate_all
 from benchmarks.report import to_text
@@ -122,6 +123,14 @@ def _share(settings: Settings, shape: share.Shape, code: Path) -> Contestant:
 
 def _files(settings: Settings, code: Path) -> Contestant:
     source = data.lineitem(settings.cache, parquet.scaled(settings, parquet.SCALE))
+    return _shuffle(source, settings, code)
+
+
+def _csv(settings: Settings, code: Path) -> Contestant:
+    return _shuffle(csv_file(settings), settings, code)
+
+
+def _shuffle(source: Path, settings: Settings, code: Path) -> Contestant:
     trial = partial(parquet.our_trial, source, parquet.KEY, settings, workers=None)
     return Contestant.from_trial(OURS, partial(trial, laminar=release.command(code)))
 
@@ -182,6 +191,7 @@ class Part(NamedTuple):
 
 SIMPLE_PARTS = {
     "files": Part("File shuffle of lineitem", "seconds", _files),
+    "csv": Part("Shuffle of lineitem as one CSV file", "seconds", _csv),
     "join": Part("Join at SF 10", "seconds", _join, warm_ups=0),
     "readme": Part("The README's join at SF 1", "seconds", _readme_join),
     "ray": Part("Join in Ray tasks", "seconds", _ray_join),

@@ -60,7 +60,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
         title=f"One CSV file of {scaled(settings, 1):g} GB",
         unit="seconds",
         higher_is_better=False,
-        groups=[group(_csv_file(settings), by_cpu=False)],
+        groups=[group(csv_file(settings), by_cpu=False)],
         targets=dict.fromkeys([(OURS, POLARS), (OURS, DUCKDB)], 1.0),
         remark="Each engine infers the types, including dates.",
     )
@@ -76,7 +76,9 @@ def _small_files(settings: Settings, count: int) -> Path:
     return data.generated(settings.cache / f"lineitem-{count}-files", write)
 
 
-def _csv_file(settings: Settings) -> Path:
+def csv_file(settings: Settings) -> Path:
+    """Lineitem, as DuckDB writes it."""
+
     def write(folder: Path) -> None:
         rows = duckdb.read_parquet(f"{data.lineitem(settings.cache, scale)}/*.parquet")
         rows.write_csv(str(folder / "lineitem.csv"))
