@@ -72,6 +72,8 @@ class FileFacts:
     """The values of the dictionary columns whose common type depends on them."""
     date_orders: tuple[tuple[str, str], ...] = ()
     dialect: CsvDialect | None = None
+    head: bytes = b""
+    """The start of a CSV file that may grow, and may be rotated before it is opened again."""
     assumed_points: frozenset[str] = frozenset()
     """See ``csv_marks.Marks.assumed``."""
     undecided: tuple[str, ...] = ()

@@ -291,9 +291,9 @@ class FileOpener:
         identity = tagged_fingerprint(source.size_bytes, source.tag)
         if source.tag and self._rules.since_0_4 and typed.facts.fingerprint != identity:
             raise changed(source.name)
-        if after and source.format == "csv" and rows_of(after[1]):
+        if after and typed.facts.head and rows_of(after[1]):
             text = TextFile(source.name, rules=self._rules)
-            check_layout_kept(text, self._typing.options.csv, after[1][0])
+            check_layout_kept(text, self._typing.options.csv, typed.facts.head, after[1][0])
         rows = FileRows(typed, self._typing, version, file.lane.begun.get(file.name), after)
         return OpenFile(file, rows.version, typed.facts, rows, typed.notes)
 

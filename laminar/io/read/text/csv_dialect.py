@@ -52,10 +52,9 @@ def dialect_of(file: TextFile, options: CsvOptions, head: bytes) -> CsvDialect:
     )
 
 
-def check_layout_kept(file: TextFile, options: CsvOptions, read_bytes: int) -> None:
+def check_layout_kept(file: TextFile, options: CsvOptions, head: bytes, read_bytes: int) -> None:
     """Raise if the start of a file that has grown was read with another delimiter or header."""
     if read_bytes < HEAD_BYTES and file.rules.since_0_8:
-        head = head_of(file, options)
         before, now = (dialect_of(file, options, part) for part in (head[:read_bytes], head))
         if (before.delimiter, before.skip_lines) != (now.delimiter, now.skip_lines):
             raise file.error(

@@ -84,7 +84,7 @@ def inspect_csv(
     marks, is_stated = Marks(), options.decimal_comma or options.thousands or options.all_text
     finds_marks = file.rules.since_0_8 and not is_stated
     find_marks = partial(_marks, options, stored, dialect)
-    inspect = partial(_inspect_csv, source, whole, options, stored, dialect)
+    inspect = partial(_inspect_csv, source, whole, options, stored, dialect, head)
     if finds_marks and may_have_other_marks(head, dialect.delimiter):
         marks = find_marks(replace(file, block_bytes=HEAD_BYTES), blocks=1)
     if marks.is_open and marks.ambiguous:
@@ -130,6 +130,7 @@ def _inspect_csv(
     options: CsvOptions,
     stored: Mapping[str, pa.DataType],
     dialect: CsvDialect,
+    head: bytes,
     file: TextFile,
     marks: Marks,
 ) -> FileFacts:
@@ -169,6 +170,7 @@ def _inspect_csv(
         fitting=tuple(types for _, types in columns),
         options=scan.hints,
         dialect=dialect,
+        head=head if source.may_grow else b"",
         assumed_points=marks.assumed.difference(options.types),
         is_sample=not (whole or counted),
         notes=reader.notes,
