@@ -1,0 +1,66 @@
+"""The key of a user, with which that user's processes on one machine recognise each other.
+
+Invariant: the key is in a folder that belongs to the user and that nobody else can change, and it
+appears there complete or not at all. Processes that start at once therefore get the same key.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from laminar.errors import ConfigError
+from laminar.security import keyring_file
+from laminar.security.keyring import Keyring
+
+FILE_NAME: Final = "keys"
+
+
+class UserKeyring(Keyring):
+    """Stands in for configured keys. It is valid on loopback only, and encrypts no connection."""
+
+
+def user_keyring() -> UserKeyring:
+    """Read the user's key, and create it on first use.
+
+    Raises :class:`~laminar.errors.ConfigError` if it has no private place, or is damaged or exposed.
+    """
+    causes = []
+    for folder in _folders():
+        try:
+            path = _key_file(folder)
+        except OSError as error:
+            causes.append(f"{folder}: {error.strerror}")
+        else:
+            return UserKeyring(keyring_file.load(path).keys)
+    raise ConfigError(
+        f"this user has no private folder for a key ({'; '.join(causes)}): set HOME to a folder of "
+        "this user, or configure a key with `keys_file` or `ShuffleConfig.keys`"
+    )
+
+
+def _folders() -> Iterator[Path]:
+    """``TMPDIR`` comes last, because two processes of a user often have different ones."""
+    home = Path(os.path.expanduser("~"))
+    with suppress(OSError):  # as in a container whose user has no home
+        if home.is_absolute() and home.stat().st_uid == os.geteuid():
+            yield home / ".laminar"
+    for temporary in dict.fromkeys(["/tmp", os.environ.get("TMPDIR") or "/tmp"]):
+        yield Path(temporary, f"laminar-{os.geteuid()}")
+
+
+def _key_file(folder: Path) -> Path:
+    with suppress(FileExistsError):
+        folder.mkdir(0o700)
+    link, status = folder.lstat(), folder.stat()
+    is_own = link.st_uid == status.st_uid == os.geteuid() and stat.S_ISDIR(status.st_mode)
+    if not is_own or status.st_mode & 0o022:
+        raise PermissionError(0, "it is not a folder that only this user can change")
+    path = folder / FILE_NAME
+    if not path.exists():
+        keyring_file.create_once(path)
+    return path
