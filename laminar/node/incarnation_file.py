@@ -6,6 +6,7 @@ from pathlib import Path
 
 from laminar.errors import ConfigError
 from laminar.model import Incarnation
+from laminar.support.access import file_mode_in
 from laminar.support.durable import replace_file
 from laminar.support.format_versions import check_header
 
@@ -35,7 +36,7 @@ class IncarnationFile:
         if incarnation <= self._last:
             return
         try:
-            replace_file(self._path, b"%d\n" % incarnation)
+            replace_file(self._path, b"%d\n" % incarnation, file_mode_in(self._path.parent))
         except OSError as error:
             raise ConfigError(
                 f"cannot write the state file {self._path}: {error.strerror}; the node's next "

@@ -5,17 +5,21 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
+from laminar.support.access import ANY_FILE
 
-def replace_file(path: Path, content: bytes) -> None:
+
+def replace_file(path: Path, content: bytes, mode: int = ANY_FILE) -> None:
     """Atomically replace the file: a crash leaves either ``content`` or the previous content.
 
-    Raises ``OSError``.
+    The new file has ``mode``, less the umask. Raises ``OSError``.
     """
     beside = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        with beside.open("wb") as file:
+        beside.unlink(missing_ok=True)  # an existing file would keep its owner and mode
+        with open(beside, "xb", opener=partial(os.open, mode=mode)) as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())

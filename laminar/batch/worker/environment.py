@@ -10,6 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 from laminar.errors import OutputError, SpillError
+from laminar.support.access import make_own_folder
 from laminar.support.option_names import spell
 
 FRAME_BYTES_MAX = 2**31 - 1
@@ -49,7 +50,7 @@ def usable_spill_dirs(folders: Sequence[str], warn: Callable[[str], object]) -> 
     for folder in map(Path, folders):
         try:
             with suppress(FileExistsError):  # for a file, the next line has the clearer error
-                folder.mkdir(parents=True)
+                make_own_folder(folder)
             TemporaryFile(dir=folder).close()
         except OSError as error:
             failures.append(f"{folder}: {error.strerror or error}")

@@ -16,6 +16,7 @@ from laminar.errors import AdminRefusedError, ConfigError, NewerFormatError, Sto
 from laminar.metadata.backup import Recovered, decode_backup, recover, restore
 from laminar.model import node_id
 from laminar.node.settings import read_config
+from laminar.support.access import PRIVATE_FILE
 from laminar.support.durable import replace_file
 from laminar.support.units import plural
 
@@ -59,7 +60,7 @@ def _save(path: Path, data: bytes) -> None:
     try:
         if path.exists() and not path.is_file():  # a rename would replace a device or a pipe
             raise StoreError(f"cannot write {path}: it is not a regular file")
-        replace_file(path.resolve(), data)
+        replace_file(path.resolve(), data, PRIVATE_FILE)
     except OSError as error:
         raise StoreError(f"cannot write {path}: {error.strerror}") from error
 

@@ -18,6 +18,7 @@ from typing import Any, Final, Literal, TypeVar
 from confluent_kafka import KafkaError, KafkaException
 
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import writable_place
 from laminar.errors import AlreadyExistsError, ConfigError, OutputError
 from laminar.flow.connectors.output_check import (
     NO_COMMIT,
@@ -48,7 +49,7 @@ from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
-from laminar.support.paths import user_path
+from laminar.support.access import make_own_folder
 
 P = TypeVar("P", bound=Publisher)
 
@@ -84,7 +85,7 @@ class TopicSink:
         """See :class:`.Sink`."""
         if self.waiting is not None:
             try:
-                os.makedirs(self.waiting, exist_ok=True)
+                make_own_folder(Path(self.waiting))
             except OSError as error:
                 raise OutputError(f"cannot write to {self.waiting}: {error.strerror}") from error
         check, given = OUTPUT_CHECK.get(), self.settings.get("partitioner")
@@ -295,7 +296,7 @@ def sink(
     return TopicSink(
         usable_servers(servers, settings),
         topic,
-        None if waiting is None else user_path(waiting),
+        None if waiting is None else writable_place(waiting, "waiting"),
         settings,
         format=format,
         key=key,

@@ -16,6 +16,7 @@ from pathlib import Path
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import exchange, link, rename
 from laminar.io.naming import MANIFEST, UNFINISHED
+from laminar.support.access import copy_access
 from laminar.support.durable import sync_folder
 
 
@@ -42,6 +43,7 @@ def move_over(
         rename(staging, out)
         return
     _keep_files(out, staging, folder, dropped)
+    _keep_access(out, staging)
     sync_folder(staging)
     _check_no_foreign_entry(out)
     # Under this name, a repair deletes the folder, which is right before and after the exchange.
@@ -70,6 +72,7 @@ def return_late_entries(old: Path, out: Path, folder: Path, dropped: Container[s
 def _move_aside_and_in(staging: Path, out: Path, old: Path, dropped: Container[str] | None) -> None:
     """Move the whole output: readers notice if that is missing, but not if one partition is."""
     _keep_files(out, staging, Path(), dropped)
+    _keep_access(out, staging)
     sync_folder(staging)
     rename(out, old)
     try:
@@ -102,8 +105,17 @@ def _keep_files(source: Path, target: Path, folder: Path, dropped: Container[str
         sync_folder(target / parent)
 
 
+def _keep_access(out: Path, staging: Path) -> None:
+    """A folder of the output keeps its mode, although a staged one takes its place."""
+    for folder, _, _ in os.walk(staging):
+        existing = out / os.path.relpath(folder, staging)
+        if existing.is_dir():
+            copy_access(existing, Path(folder))
+
+
 def move_up(staging: Path, out: Path, old: Path) -> None:
     """Rename the entries of ``staging`` into ``out``, one by one, under a marker."""
+    _keep_access(out, staging)
     sync_folder(staging)
     names = sorted(name for name in os.listdir(staging) if name != MANIFEST)
     suffixes = {Path(name).suffix for name in outputs.files_in(staging)} - {""}

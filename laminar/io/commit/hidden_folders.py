@@ -59,7 +59,7 @@ class HiddenFolders:
         """The newest staging folder of an ended run that has a manifest, if any."""
         found = []
         for path in self._abandoned("staging", trusts_lock=resume):
-            if (path / MANIFEST).exists() and not (path / SUPERSEDED).exists():
+            if os.access(path / MANIFEST, os.R_OK) and not (path / SUPERSEDED).exists():
                 found.append(path)
         return max(found, key=lambda path: (path / MANIFEST).stat().st_mtime_ns, default=None)
 

@@ -37,6 +37,7 @@ from laminar.io.commit.hidden_folders import (
 from laminar.io.commit.replacement import Removal
 from laminar.io.naming import IN_A_TABLE, LOCK, MANIFEST, PENDING, STAGED, is_values, marker_names
 from laminar.io.target import File
+from laminar.support.access import copy_access, file_mode_in
 from laminar.support.durable import replace_file, sync_folder
 from laminar.support.option_names import spell
 
@@ -127,7 +128,7 @@ class Staging:
         """See :meth:`.output.Output.save`."""
         path = self.place / MANIFEST
         with outputs.failing("write", path):
-            replace_file(path, manifest)
+            replace_file(path, manifest, file_mode_in(self.place.parent))
             sync_folder(self.place.parent)
 
     def saved(self) -> bytes:
@@ -178,7 +179,7 @@ class Staging:
             self._out.mkdir(exist_ok=True)
             if not (self._out / IN_A_TABLE).exists():
                 (self._out / IN_A_TABLE).touch()
-            replace_file(self._out / f"{PENDING}{self.run_id}", record)
+            replace_file(self._out / f"{PENDING}{self.run_id}", record, file_mode_in(self._out))
             reveal_files(self.place, names, self._out)
             sync_folder(self._out)
             sync_folder(self._folders.parent)
@@ -380,6 +381,8 @@ class Staging:
             adopt_files(self.place)
         else:
             self.place.mkdir()
+        if self._out.exists():
+            copy_access(self._out, self.place)
         self._in_use.enter_context(outputs.in_use(self.place))
         self._folders.remove_abandoned(resume=self._resume)
 

@@ -172,18 +172,6 @@ def on_filesystem(name: str, request: Callable[[Any, str], T]) -> T:
     return with_retries(name, lambda: request(*locate(name)))
 
 
-def create_folder(filesystem: pafs.FileSystem, path: str) -> None:
-    """Create a folder; in a bucket, write an empty object into it, to show that it is writable.
-
-    ``create_dir`` would read the properties of the bucket, and write to each folder above ``path``.
-    """
-    if filesystem.type_name not in ("s3", "gcs", "abfs"):
-        filesystem.create_dir(path)
-        return
-    with filesystem.open_output_stream(f"{path}/.keep"):
-        pass
-
-
 def plain_name(location: str) -> str:
     """The input name of a location in a table's metadata, which is not percent-encoded."""
     if location.startswith("file:"):

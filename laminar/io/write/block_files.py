@@ -12,16 +12,18 @@ from pathlib import Path
 from typing import Final
 
 import pyarrow as pa
+import pyarrow.fs as pafs
 
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import ConfigError, OutputError
 from laminar.io.location import below, display_name, location
 from laminar.io.naming import BLOCK
-from laminar.io.read.sources import create_folder, on_filesystem, reason
+from laminar.io.read.sources import on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
 from laminar.io.write.stream_files import BATCH_BYTES
 from laminar.io.write.uploads import open_sink, upload
 from laminar.storage.cloud.retries import mark_reached
+from laminar.support.access import folder_mode_in, make_own_folder
 from laminar.support.forks import unless_forked
 from laminar.support.paths import absolute_path, is_uri
 
@@ -47,7 +49,7 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
     parent = parent if is_uri(parent) else absolute_path(parent)
     folder = below(parent, f".laminar-{purpose}-{secrets.token_hex(8)}")
     with _writing(folder):
-        on_filesystem(folder, create_folder)
+        on_filesystem(folder, _create_folder)
 
     @unless_forked
     def delete() -> None:
@@ -61,6 +63,21 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
         yield folder
     finally:
         delete()
+
+
+def _create_folder(filesystem: pafs.FileSystem, path: str) -> None:
+    """Create a folder; in a bucket, write an empty object into it, to show that it is writable.
+
+    ``create_dir`` would read the properties of the bucket, and write to each folder above ``path``.
+    """
+    if filesystem.type_name == "local":
+        parent = Path(path).parent
+        make_own_folder(parent)
+        make_own_folder(Path(path), folder_mode_in(parent))
+    elif filesystem.type_name in ("s3", "gcs", "abfs"):
+        filesystem.open_output_stream(f"{path}/.keep").close()
+    else:
+        filesystem.create_dir(path)
 
 
 @contextmanager

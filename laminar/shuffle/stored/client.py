@@ -30,6 +30,7 @@ from laminar.storage.local.disk import failing_as
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Data
 from laminar.storage.store_paths import StorePath, checked_store
+from laminar.support.access import folder_mode_in, make_own_folder
 from laminar.support.redaction import without_secrets
 
 if TYPE_CHECKING:
@@ -148,7 +149,8 @@ def create_shuffle(place: StoreFolder) -> None:
         store.names(prefix)
     else:
         with failing_as("create", Path(*place)):
-            Path(*place).mkdir(parents=True)
+            make_own_folder(Path(place.store))
+            Path(*place).mkdir(folder_mode_in(Path(place.store)))
 
 
 def delete_objects(place: StoreFolder, names: Iterable[str]) -> None:
@@ -212,7 +214,7 @@ def _open(place: StoreFolder) -> tuple[FolderStore | ObjectStore | BucketStore, 
     if is_remote(place.store):
         return _open_bucket(place.store, client_context()), f"{place.folder}/"
     # The temporary files of a killed writer are then in the folder of its shuffle.
-    return FolderStore(Path(*place)), ""
+    return FolderStore(Path(*place), root=place.store), ""
 
 
 @lru_cache(OPEN_BUCKETS_MAX)

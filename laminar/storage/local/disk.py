@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from laminar.errors import ConfigError, NotDurableError, StoreError
+from laminar.support.access import file_mode_in, make_own_folder
 from laminar.support.durable import replace_file
 from laminar.support.forks import Descriptor, open_private
 
@@ -58,7 +59,7 @@ class FolderDisk:
         self._path = Path(path).absolute()
         self._files: dict[str, int] = {}
         with failing_as("use", self._path):
-            self._path.mkdir(parents=True, exist_ok=True)
+            make_own_folder(self._path)
             self._lock = open_private(lambda: Descriptor(self._path, os.O_RDONLY))
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -104,7 +105,7 @@ class FolderDisk:
         """See :meth:`Disk.replace`."""
         with failing_as("write", self._path / name):
             try:
-                replace_file(self._path / name, content)
+                replace_file(self._path / name, content, file_mode_in(self._path))
             except OSError as error:
                 if error.errno not in _FULL:
                     raise _not_durable(self._path / name, error) from error

@@ -13,6 +13,7 @@ import secrets
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,7 @@ import pyarrow as pa
 from laminar.errors import CorruptObjectError, NotDurableError, NotFoundError, StoreError
 from laminar.storage.local.disk import failing_as
 from laminar.storage.store import Data, check_name, check_same, is_name, parts_of
+from laminar.support.access import check_not_planted, file_mode_in, folder_mode_in, make_own_folder
 from laminar.support.durable import sync_folder
 
 _UNFINISHED: Final = ".unfinished"  # no part of a name starts with a dot
@@ -33,10 +35,17 @@ class FolderStore:
 
     An object name cannot be a parent folder of another. Opening the store deletes temporary files
     that dead processes have left behind.
+
+    The store is private, unless its folder exists and is shared with a group. For a store in a
+    subfolder that Laminar has named, ``root`` is the folder that the user has named.
     """
 
-    def __init__(self, path: str | Path) -> None:
+    def __init__(self, path: str | Path, *, root: str | Path | None = None) -> None:
         self._path = Path(path).absolute()
+        self._root = self._path if root is None else Path(root).absolute()
+        with failing_as("use", self._path):
+            for folder in {self._root, self._path}:
+                check_not_planted(folder)
         self._unfinished = self._path / _UNFINISHED
         self._made: set[Path] = set()
         self._delete_abandoned()
@@ -55,7 +64,7 @@ class FolderStore:
             self._make_folder(self._unfinished)
             temporary = self._unfinished / secrets.token_hex(8)
             try:
-                _write(temporary, parts_of(data))
+                _write(temporary, parts_of(data), file_mode_in(self._root))
                 _link(temporary, path)
             except FileExistsError:
                 check_same(str(path), _read(path, 0, None), data)
@@ -119,8 +128,15 @@ class FolderStore:
             return
         if self._path in folder.parents or not folder.exists():
             self._make_folder(folder.parent)
-            folder.mkdir(exist_ok=True)
+            if folder == self._root:
+                make_own_folder(folder)
+            elif self._root in folder.parents:
+                make_own_folder(folder, folder_mode_in(self._root))
+            else:
+                folder.mkdir(exist_ok=True)
             _sync(folder.parent)
+        elif folder in (self._root, self._path):
+            check_not_planted(folder)
         self._made.add(folder)
 
     def _delete_abandoned(self) -> None:
@@ -132,10 +148,9 @@ class FolderStore:
                     os.unlink(entry.path)
 
 
-def _write(path: Path, parts: Sequence[Data]) -> None:
-    with path.open("xb") as file:
-        for part in parts:
-            file.write(part)
+def _write(path: Path, parts: Sequence[Data], mode: int) -> None:
+    with open(path, "xb", opener=partial(os.open, mode=mode)) as file:
+        file.writelines(parts)
         file.flush()
         with _not_durable_if_failing(path):
             os.fsync(file.fileno())

@@ -1,0 +1,82 @@
+"""The modes of the folders and files that Laminar creates. All functions raise ``OSError``.
+
+Invariant: what Laminar keeps for itself is closed to other users, unless it is in a folder that the
+user has shared. An existing folder keeps its mode. Results follow the umask instead, also while
+they are unfinished: readers that list hidden folders fail on one that they cannot enter.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+PRIVATE_FOLDER: Final = 0o700
+PRIVATE_FILE: Final = 0o600
+ANY_FILE: Final = 0o666
+
+_LIKE_TMP: Final = stat.S_ISVTX | stat.S_IWOTH
+
+
+def make_own_folder(folder: Path, mode: int = PRIVATE_FOLDER) -> None:
+    """Create ``folder`` unless it exists. Its parents follow the umask: they may get results."""
+    folder.mkdir(mode, parents=True, exist_ok=True)
+    check_not_planted(folder)
+
+
+def folder_mode_in(folder: Path) -> int:
+    """The mode, before the umask, of Laminar's own folders in ``folder``.
+
+    A folder is shared with its group if it is setgid, group-writable or closed only to others, and
+    with all if they can write to it. The usual 0755 and the 1777 of ``/tmp`` share nothing.
+    """
+    mode = folder.stat().st_mode
+    if mode & _LIKE_TMP == _LIKE_TMP:
+        return PRIVATE_FOLDER
+    if mode & stat.S_IWOTH:
+        return 0o777
+    if mode & (stat.S_ISGID | stat.S_IWGRP) or not mode & stat.S_IRWXO:
+        return PRIVATE_FOLDER | mode & stat.S_IRWXG
+    return PRIVATE_FOLDER
+
+
+def file_mode_in(folder: Path) -> int:
+    """Like :func:`folder_mode_in`, for files."""
+    return folder_mode_in(folder) & ANY_FILE
+
+
+def check_not_planted(folder: Path) -> None:
+    """Refuse a folder or link that a stranger has created in a place such as ``/tmp``."""
+    try:
+        entry, parent = folder.lstat(), folder.parent.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return
+    if parent.st_mode & _LIKE_TMP != _LIKE_TMP or entry.st_uid in (0, parent.st_uid, os.geteuid()):
+        return
+    is_group_only = entry.st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP
+    is_of_team = is_group_only and entry.st_gid in (os.getegid(), *os.getgroups())
+    if not is_of_team and not os.path.ismount(folder):
+        raise PermissionError(
+            errno.EACCES,
+            f"another user has created {folder}, where anyone can: choose another folder, or "
+            "share it through a group",
+        )
+
+
+def copy_access(existing: Path, replacement: Path) -> None:
+    """Give the folder that will replace ``existing`` its group, mode and access control lists."""
+    old, new = existing.stat(), replacement.stat()
+    if (old.st_mode, old.st_gid) == (new.st_mode, new.st_gid) or new.st_uid != os.geteuid():
+        return
+    mode = stat.S_IMODE(old.st_mode) | stat.S_IRWXU
+    with suppress(PermissionError):  # the user is not in that group
+        os.chown(replacement, -1, old.st_gid)
+    if replacement.stat().st_gid != old.st_gid:  # another group gets no more than others had
+        mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+    shutil.copystat(existing, replacement)
+    os.utime(replacement)
+    replacement.chmod(mode)
