@@ -63,11 +63,12 @@ Each message states the problem, its subject and the remedy. A socket's ``OSErro
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from laminar.support.redaction import without_secrets
+from laminar.support.redaction import redact_causes, without_secrets
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -79,13 +80,18 @@ NAMED_MAX = 10
 
 
 class LaminarError(Exception):
-    """Base class of all Laminar errors. Messages lose the credentials of the URIs in them."""
+    """Base class of all Laminar errors.
+
+    Messages lose the credentials of the URIs in them, as do those of the errors being handled,
+    which a traceback shows as causes.
+    """
 
     unsent: Mapping[str, Sequence[pa.RecordBatch]] = MappingProxyType({})
     """After a failed :meth:`laminar.Exchange.send`, the undelivered batches for each node."""
 
     def __init__(self, *args: object) -> None:
         super().__init__(*(without_secrets(arg) if isinstance(arg, str) else arg for arg in args))
+        redact_causes(sys.exception())
 
     def __reduce__(self) -> tuple[object, ...]:
         """Pickle the message and attributes, whatever the constructor's signature."""

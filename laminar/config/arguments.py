@@ -16,6 +16,7 @@ import inspect
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import is_dataclass
 from functools import cache, wraps
 from inspect import Parameter
 from pathlib import PurePath
@@ -26,6 +27,7 @@ from laminar.config.sizes import is_size, parse_size
 from laminar.errors import ArgumentError
 from laminar.support.libraries import library_of
 from laminar.support.numpy_scalars import python_value
+from laminar.support.redaction import redacted_repr
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -47,12 +49,13 @@ def checks_arguments(**remedies: str) -> Callable[[F], F]:
 
     The function then raises :class:`~laminar.errors.ArgumentError` for an unknown keyword or a
     value of the wrong kind. ``remedies`` has advice for some keywords, which ends their errors.
+    The ``repr`` of a dataclass loses the credentials of its URIs.
     """
 
     def decorate(function: Any) -> Any:
         if isinstance(function, type):
             function.__init__ = decorate(function.__init__)  # type: ignore[misc]
-            return function
+            return redacted_repr(function) if is_dataclass(function) else function
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:

@@ -81,7 +81,7 @@ def expand_paths(config: DataclassInstance, *names: str) -> None:
     """Make the settings ``names``, which are paths or None, absolute."""
     for name in names:
         if path := getattr(config, name):
-            object.__setattr__(config, name, user_path(path))
+            object.__setattr__(config, name, user_path(path, name))
 
 
 def check_order(config: DataclassInstance, *names: str) -> None:

@@ -97,7 +97,8 @@ class EtcdConfig:
         for endpoint in self.endpoints:
             if not endpoint.startswith(("http://", "https://")):
                 raise ConfigError(
-                    f"an etcd endpoint must start with http:// or https://: {endpoint!r}"
+                    f"an etcd endpoint must start with http:// or https://: "
+                    f"{endpoint.rpartition('@')[2]!r}"
                 )
         if not 1 <= len(self.prefix) <= 128 or self.prefix.endswith("/"):
             raise ConfigError(

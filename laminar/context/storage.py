@@ -42,7 +42,7 @@ class Storage:
 
     def __init__(self, worker_options: WorkerOptions, staging: Name | None) -> None:
         self._worker_options = worker_options
-        self._default_staging = user_path(staging) if staging else None
+        self._default_staging = user_path(staging, "staging") if staging else None
         self._file_groups: list[_FileGroup] = []
 
     def stage(
@@ -89,7 +89,8 @@ class Storage:
             raise ConfigError(f"on a cluster, the rows of {name!r} need shared storage: {REMEDY}")
         with ExitStack() as cleanup:
             if staging:
-                parent = str(cleanup.enter_context(block_folder(user_path(staging), "table")))
+                place = user_path(staging, "staging")
+                parent = str(cleanup.enter_context(block_folder(place, "table")))
             else:
                 parent = str(cleanup.enter_context(temporary_folder()))
             folder = below(parent, "rows")

@@ -16,6 +16,7 @@ from laminar.flow.operators.aggregates import Aggregates
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.state.keyed_state import KeyedState
+from laminar.support.redaction import redacted_repr
 
 WINDOW: Final = "window"
 """The column that holds the start of a row's window."""
@@ -236,6 +237,7 @@ Stateless: TypeAlias = Map | Filter | EventTime
 Operation: TypeAlias = Read | Stateless | Union | KeyBy | Fold | Join | Write
 
 
+@redacted_repr
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
     """One operation and its inputs."""

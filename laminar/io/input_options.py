@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Literal, get_args
 
 from laminar.config.arguments import checks_arguments
-from laminar.config.places import check_not_collapsed
+from laminar.config.places import writable_place
 from laminar.errors import ConfigError
 from laminar.io.read.plan import SourceFormat
 from laminar.support.option_names import spell, spell_select
@@ -120,7 +120,8 @@ class InputOptions:
     def __post_init__(self) -> None:
         if self.bad_rows == "":
             raise ConfigError(f"{spell('--bad-rows')} requires a path")
-        check_not_collapsed(self.bad_rows or "", spell("--bad-rows"))
+        if self.bad_rows is not None:
+            writable_place(self.bad_rows, spell("--bad-rows"))
         if self.select is not None:
             if not self.select or not all(self.select):
                 raise ConfigError(f"{spell_select()} must name one or more columns")

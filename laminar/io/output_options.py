@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 from laminar.errors import ConfigError
 from laminar.io.sort_key import SortKey
 from laminar.support.option_names import spell
+from laminar.support.paths import expanded
 
 OutputFormat: TypeAlias = Literal["parquet", "arrow"]
 
@@ -106,13 +106,14 @@ class OutputOptions:
                 f"{spell('--file-size')} must be at least 1 byte, got {self.file_bytes:,}"
             )
         if self.table is not None and not _TABLE.fullmatch(self.table):
+            expanded(self.table, spell("--table"))  # before the next error shows it
             raise ConfigError(
                 f"{spell('--table')} must be delta:FOLDER, delta:URI or "
                 f"iceberg:CATALOG.NAMESPACE.TABLE, got {self.table}"
             )
         if self.table is not None:
             kind, _, place = self.table.partition(":")
-            object.__setattr__(self, "table", f"{kind}:{os.path.expanduser(place)}")
+            object.__setattr__(self, "table", f"{kind}:{expanded(place, spell('--table'))}")
         self._check_replacing()
 
     def check_named_partition(self) -> None:

@@ -1,13 +1,11 @@
 """The modes of the folders and files that Laminar creates. All functions raise ``OSError``.
 
 Invariant: what Laminar keeps for itself is closed to other users, unless it is in a folder that the
-user has shared. An existing folder keeps its mode. Results follow the umask instead, also while
-they are unfinished: readers that list hidden folders fail on one that they cannot enter.
+user has shared. An existing folder keeps its mode. Results follow the umask instead.
 """
 
 from __future__ import annotations
 
-import errno
 import os
 import shutil
 import stat
@@ -60,23 +58,28 @@ def check_not_planted(folder: Path) -> None:
     is_group_only = entry.st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP
     is_of_team = is_group_only and entry.st_gid in (os.getegid(), *os.getgroups())
     if not is_of_team and not os.path.ismount(folder):
-        raise PermissionError(
-            errno.EACCES,
+        error = PermissionError(
             f"another user has created {folder}, where anyone can: choose another folder, or "
-            "share it through a group",
+            "share it through a group"
         )
+        error.strerror = str(error)  # with an error number, callers would show that number's text
+        raise error
 
 
 def copy_access(existing: Path, replacement: Path) -> None:
     """Give the folder that will replace ``existing`` its group, mode and access control lists."""
     old, new = existing.stat(), replacement.stat()
-    if (old.st_mode, old.st_gid) == (new.st_mode, new.st_gid) or new.st_uid != os.geteuid():
+    if (old.st_mode, old.st_gid) == (new.st_mode, new.st_gid):
         return
     mode = stat.S_IMODE(old.st_mode) | stat.S_IRWXU
-    with suppress(PermissionError):  # the user is not in that group
+    with suppress(OSError):  # the user may not be in that group
         os.chown(replacement, -1, old.st_gid)
     if replacement.stat().st_gid != old.st_gid:  # another group gets no more than others had
         mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
-    shutil.copystat(existing, replacement)
-    os.utime(replacement)
-    replacement.chmod(mode)
+    try:
+        shutil.copystat(existing, replacement)
+        os.utime(replacement)
+        replacement.chmod(mode)
+    except PermissionError:
+        if new.st_uid == os.geteuid():  # else a teammate has created it, and it is shared already
+            raise

@@ -10,7 +10,28 @@ import os
 import re
 from typing import Final
 
+from laminar.errors import ConfigError
+from laminar.support.redaction import without_secrets
+
 _URI: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+COLLAPSED_URI: Final = re.compile(r"(s3a?|gs|gcs|az|abfss?|https?):/(?!/)", re.IGNORECASE)
+_STORAGE_URI: Final = re.compile(
+    r"(s3a?|gs|gcs|az|abfss?|file|hdfs|viewfs|hf|fsspec\+\w+)://", re.IGNORECASE
+)
+_SECRET_SETTING: Final = re.compile(
+    r"""(^|[;&?\s]) (pass(word|wd)|pwd) \s*=
+    | [;&?] [\w .-]* (pass(word|wd)?|pwd|secret|token|key|sig(nature)?|auth) \s*=
+    | -----BEGIN[ ]""",
+    re.IGNORECASE | re.VERBOSE,
+)
+_CONNECTION_STRING: Final = re.compile(
+    r"""[^/]* ://                              # jdbc:mysql://host, or a mistyped scheme
+    | ([^/.~][^/]*//|//)? [^/@:]* : [^@]+ @    # user:password@host
+    | [\w ]+ = [^;]* ; [\w ]+ =                # Host=host;Database=name
+    | (host|dbname|server|dsn|data[ ]source) [ ]* = [^/]* [ ] \w+ [ ]* =  # host=host user=name
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
 def is_uri(name: str) -> bool:
@@ -30,7 +51,49 @@ def absolute_path(name: str | os.PathLike[str]) -> str:
     return os.path.abspath(name)
 
 
-def user_path(given: str | os.PathLike[str]) -> str:
-    """A path that means the same in every working directory; a URI is returned unchanged."""
-    name = os.path.expanduser(given)
+def user_path(given: str | os.PathLike[str], argument: str = "a location") -> str:
+    """A path that means the same in every working directory; a URI is returned unchanged.
+
+    See :func:`expanded` for the error.
+    """
+    name = expanded(given, argument)
     return name if is_uri(name) else absolute_path(name)
+
+
+def expanded(given: str | os.PathLike[str], argument: str) -> str:
+    """``given`` with ``~`` expanded. Raises ``ConfigError`` if it is a connection string.
+
+    Such text would become the name of a file, and errors would show its password.
+    """
+    name = os.path.expanduser(given)
+    if is_connection_string(name) and not os.path.lexists(name):
+        check_not_collapsed(name, argument)
+        raise ConfigError(
+            f"{argument} looks like a connection string or a credential, so it is not shown: "
+            "pass a path, or a URI such as s3://bucket/folder. For a local name of that form, "
+            "start it with ./ or create it first"
+        )
+    return name
+
+
+def check_not_collapsed(name: str, argument: str) -> None:
+    """Raise ``ConfigError`` for a URI that ``pathlib`` has reduced to one slash: ``s3:/bucket``.
+
+    Writing to it would create a local folder, named after the credentials if the URI has any.
+    """
+    if found := COLLAPSED_URI.match(name):
+        raise ConfigError(
+            f"{argument} must be a local path or a URI, but has one slash after its scheme: {name} "
+            f"(write {found[1]}://, and pass a URI as a string, not as a pathlib.Path; for a local "
+            f"folder, write ./{found[0]})"
+        )
+
+
+def is_connection_string(name: str) -> bool:
+    """Whether ``name`` may have a secret, and is not a URI from which that can be removed."""
+    public = without_secrets(name)
+    if _SECRET_SETTING.search(public):
+        return True
+    if is_uri(name):
+        return "@" in public and not _STORAGE_URI.match(name)
+    return public != name or _CONNECTION_STRING.match(name) is not None

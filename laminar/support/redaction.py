@@ -7,8 +7,11 @@ are rotated. It can therefore identify an input in a checkpoint.
 from __future__ import annotations
 
 import re
-from typing import Final
+from functools import wraps
+from typing import Final, TypeVar
 from urllib.parse import quote
+
+_Class = TypeVar("_Class", bound=type)
 
 _AZURE: Final = "az|abfss?"
 _BUCKETS: Final = f"s3a?|gs|gcs|{_AZURE}"
@@ -44,6 +47,45 @@ def without_secrets(text: str) -> str:
     if ":/" not in text:
         return text
     return _QUERY.sub(_public_query, _CREDENTIALS.sub(_public_user, text))
+
+
+def redacted_repr(kind: _Class) -> _Class:
+    """Decorate a class whose ``repr`` may show a URI. Put it above ``@dataclass``.
+
+    Unlike a field with ``repr=False``, this keeps the location visible, and changes no digest.
+    """
+    full_repr = kind.__repr__
+
+    @wraps(full_repr)
+    def redacted(self: object) -> str:
+        return without_secrets(full_repr(self))  # type: ignore[call-arg]
+
+    kind.__repr__ = redacted  # type: ignore[assignment, method-assign]
+    return kind
+
+
+def redact_causes(error: BaseException | None) -> None:
+    """Remove the credentials from the messages of ``error`` and of the errors that led to it."""
+    unvisited, visited = [error], set()
+    while unvisited:
+        if (cause := unvisited.pop()) is None or id(cause) in visited:
+            continue
+        visited.add(id(cause))
+        unvisited += [cause.__cause__, cause.__context__]
+        if isinstance(cause, BaseExceptionGroup):
+            unvisited += cause.exceptions
+        if any(map(_has_secret, cause.args)):
+            cause.args = tuple(
+                without_secrets(part) if _has_secret(part) else part for part in cause.args
+            )
+        if isinstance(cause, OSError):  # its message does not come from the arguments
+            for name in ("strerror", "filename", "filename2"):
+                if _has_secret(text := getattr(cause, name)):
+                    setattr(cause, name, without_secrets(text))
+
+
+def _has_secret(part: object) -> bool:
+    return isinstance(part, str) and without_secrets(part) != part
 
 
 def with_escaped_password(uri: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import secrets
 from collections.abc import Iterable, Iterator, Sequence
 from urllib.parse import unquote, urlsplit
@@ -17,7 +16,7 @@ from laminar.io.location import below, display_name, location
 from laminar.io.naming import TABLE_FOLDER
 from laminar.io.output_options import OutputOptions
 from laminar.support.option_names import spell
-from laminar.support.paths import is_uri
+from laminar.support.paths import expanded, is_uri
 
 
 def out_or_default(
@@ -39,7 +38,7 @@ def out_or_default(
     Raises :class:`~laminar.errors.ConfigError` and :class:`~laminar.errors.OutputError`.
     """
     if out is not None:
-        return os.path.expanduser(out)
+        return expanded(out, spell("--out"))
     if writing.table is None:
         raise ConfigError(f"{spell('--out')} is required without {spell('--table')}")
     kind, _, place = writing.table.partition(":")

@@ -79,7 +79,7 @@ def staged_blocks(
     """
     from laminar.io.write.block_files import block_folder, parent_of, write_block
 
-    parent = user_path(staging) if staging else parent_of(os.fspath(out))
+    parent = user_path(staging, "staging") if staging else parent_of(os.fspath(out))
     with block_folder(parent) as folder:
         write = partial(write_block, folder=folder)
         try:

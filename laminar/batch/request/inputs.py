@@ -24,7 +24,7 @@ from laminar.batch.request.options import Name, ReadOptions, column_names
 from laminar.batch.request.spec import NamedInput
 from laminar.errors import ArgumentError, ConfigError
 from laminar.io.input_options import InputOptions
-from laminar.support.paths import user_path
+from laminar.support.paths import expanded, user_path
 
 STREAM: Final = "the data"
 """The name of an in-memory stream in messages."""
@@ -68,7 +68,7 @@ def input_names(data: Data, argument: str = "data") -> tuple[str, ...]:
     for name in names:
         if isinstance(data, Mapping) or not isinstance(name, str | os.PathLike):
             raise ArgumentError(f"{usage}: {DATA_REMEDY}")
-        paths.append(os.path.expanduser(name))
+        paths.append(expanded(name, argument))
     return tuple(paths)
 
 
@@ -194,7 +194,7 @@ def _stage_stream(
 
     from laminar.io.write.block_files import moved_files
 
-    return cleanup.enter_context(moved_files(folder, user_path(placement["staging"])))
+    return cleanup.enter_context(moved_files(folder, user_path(placement["staging"], "staging")))
 
 
 def staged_stream(

@@ -24,6 +24,7 @@ from laminar.io.output_options import OutputFormat, OutputOptions
 from laminar.io.read.plan import SourceFormat
 from laminar.support.numpy_scalars import python_value
 from laminar.support.option_names import spell
+from laminar.support.paths import expanded
 
 T = TypeVar("T")
 
@@ -143,7 +144,7 @@ class ReportOptions:
     dashboard: bool | str = False
 
     def __post_init__(self) -> None:
-        path = None if self.report is None else os.fspath(self.report)
+        path = None if self.report is None else expanded(self.report, spell("--report"))
         # Requiring the extension also keeps the report from replacing an input.
         if path is not None and not re.fullmatch(_LOCAL_HTML_PATH, path):
             raise ConfigError(

@@ -30,7 +30,7 @@ def run(arguments: argparse.Namespace) -> int:
     Raises :class:`~laminar.errors.ConfigError` when the store has no such job or checkpoint.
     """
     check_not_stranded(arguments.store, "the store")
-    if not is_uri(place := user_path(arguments.store)) and not Path(place).is_dir():
+    if not is_uri(place := user_path(arguments.store, "the store")) and not Path(place).is_dir():
         raise ConfigError(f"{arguments.store} is not a folder")
     try:
         return _run(open_store(arguments.store), arguments)

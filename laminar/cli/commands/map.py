@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import os
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -28,6 +27,7 @@ from laminar.errors import ConfigError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
 from laminar.io.input_options import InputOptions
+from laminar.support.paths import expanded
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -100,7 +100,9 @@ def input_arguments(
 ) -> tuple[dict[str, tuple[str, ...]], InputOptions, dict[str, Any]]:
     """The files of each input, the options of all, and further options by input."""
     inputs = _by_name(arguments.named_input, "--input")
-    sources = {name: tuple(map(os.path.expanduser, paths)) for name, paths in inputs.items()}
+    sources = {
+        name: tuple(expanded(path, "INPUT") for path in paths) for name, paths in inputs.items()
+    }
     conditions = _by_name(arguments.named_where, "--where")
     reports = _by_name(arguments.named_bad_rows, "--bad-rows")
     csv_types = _types(arguments.named_csv_types, "--csv-types")

@@ -29,6 +29,7 @@ from laminar.hosting.cores import WorkerSize
 from laminar.hosting.prefork import PreforkHost
 from laminar.repartition.__main__ import WORKER_MODULE
 from laminar.repartition.coordinator.job import run_job
+from laminar.support.paths import expanded
 
 EXIT_UNREPORTED: Final = 3
 
@@ -80,7 +81,7 @@ def sizing_of(arguments: argparse.Namespace) -> Sizing:
 def job_spec(arguments: argparse.Namespace, size: WorkerSize) -> JobSpec:
     """The job that the arguments describe."""
     utf8(arguments.out or "", "--out")
-    sources = tuple(os.path.expanduser(utf8(given, "INPUT")) for given in arguments.inputs)
+    sources = tuple(expanded(utf8(given, "INPUT"), "INPUT") for given in arguments.inputs)
     reading, writing = input_options(arguments), output_options(arguments)
     resume = arguments.resume_name or arguments.resume
     inputs = [NamedInput("", sources, (), reading)]

@@ -24,8 +24,10 @@ from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read.plan import SourceFormat, Split
 from laminar.state.snapshot import Json
 from laminar.support.paths import absolute_path, user_path
+from laminar.support.redaction import redacted_repr
 
 
+@redacted_repr
 @dataclass(frozen=True, slots=True)
 class Files(FixedSource):
     """Files that do not change while the job runs."""
@@ -161,7 +163,7 @@ def _options(
 
 def _absolute(given: str | os.PathLike[str]) -> str:
     name = os.fspath(given)
-    return name if name.startswith("iceberg:") else user_path(name)
+    return name if name.startswith("iceberg:") else user_path(name, "an input")
 
 
 def _names(columns: Sequence[str] | None) -> tuple[str, ...] | None:

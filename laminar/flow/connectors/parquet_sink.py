@@ -68,6 +68,7 @@ from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore, Segm
 from laminar.io.write.staged_folder import COPY_BYTES_MAX, StagedFolder
 from laminar.state.snapshot import Json
 from laminar.support.paths import is_uri
+from laminar.support.redaction import redacted_repr
 
 _log = logging.getLogger(__name__)
 
@@ -76,6 +77,7 @@ Codec: TypeAlias = Literal["snappy", "zstd", "lz4", "gzip", "brotli", "none"]
 HIDDEN: Final = ".flow-"
 
 
+@redacted_repr
 @dataclass(frozen=True)
 class ParquetFolder:
     """See :func:`parquet` and :class:`~laminar.flow.connectors.sinks.Sink`."""

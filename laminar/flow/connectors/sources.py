@@ -15,6 +15,7 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.partition.gather import filter_rows
 from laminar.state.snapshot import Json
+from laminar.support.redaction import redacted_repr
 
 Item: TypeAlias = tuple[str, Json, pa.RecordBatch]
 """A split, its position after the rows, and the rows.
@@ -160,6 +161,7 @@ def dead_letter_rows(batch: pa.RecordBatch) -> pa.RecordBatch:
     return pa.RecordBatch.from_struct_array(letters)
 
 
+@redacted_repr
 @dataclass(frozen=True, slots=True)
 class Batches:
     """The batches that a function yields, in one or more splits."""

@@ -48,6 +48,8 @@ from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
+from laminar.support.paths import is_connection_string
+from laminar.support.redaction import redacted_repr
 
 
 class _Connection:
@@ -71,6 +73,7 @@ class _Connection:
         return load_table(self._writing if is_delta else OutputOptions(table=self._writing.table))
 
 
+@redacted_repr
 @dataclass(frozen=True)
 class TableSink(ParquetFolder):
     """See :func:`appending_delta` and :func:`iceberg`."""
@@ -212,6 +215,8 @@ def iceberg(
     ``table`` is ``CATALOG.NAMESPACE.TABLE``, with a catalog of PyIceberg's settings. Rows are
     partitioned by the table's spec. The other arguments are those of :func:`parquet`.
     """
+    if is_connection_string(table):
+        raise ConfigError("table must be CATALOG.NAMESPACE.TABLE, not a connection string")
     if str(table).count(".") < 2:
         raise ConfigError(f"an Iceberg table must be named CATALOG.NAMESPACE.TABLE, got {table!r}")
     writing = file_options((), file_bytes, f"iceberg:{table}")

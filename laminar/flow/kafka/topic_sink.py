@@ -50,6 +50,7 @@ from laminar.state.snapshot import Json
 from laminar.storage.local.folder_store import FolderStore
 from laminar.storage.store import Store
 from laminar.support.access import make_own_folder
+from laminar.support.redaction import redacted_repr
 
 P = TypeVar("P", bound=Publisher)
 
@@ -58,6 +59,7 @@ _log = logging.getLogger(__name__)
 CREATION_TIMEOUT_S: Final = 5.0
 
 
+@redacted_repr
 @dataclass(frozen=True)
 class TopicSink:
     """See :func:`sink`."""

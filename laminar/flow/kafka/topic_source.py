@@ -34,6 +34,7 @@ from laminar.flow.kafka.subscription import Start, Subscription
 from laminar.flow.kafka.topic_reader import Position, TopicReader, describe_topic
 from laminar.state.snapshot import Json
 from laminar.support.format_versions import check_version
+from laminar.support.redaction import redacted_repr
 
 _log = logging.getLogger(__name__)
 
@@ -41,6 +42,7 @@ FORMAT: Final = 2
 """Version 1 planned ``[topic, partitions]``, and a position was a bare offset."""
 
 
+@redacted_repr
 @dataclass(frozen=True, slots=True)
 class Topic(Subscription):
     """See :func:`source`. A split is ``N`` in the first topic and ``TOPIC:N`` in the others."""

@@ -54,11 +54,13 @@ from laminar.io.write.segments import check_folder_name
 from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.paths import is_uri
+from laminar.support.redaction import redacted_repr
 
 if TYPE_CHECKING:
     from laminar.io.commit.delta.table import DeltaTable
 
 
+@redacted_repr
 @dataclass(frozen=True, kw_only=True)
 class KeyedDeltaSink(StagedSink):
     """See :func:`delta`."""

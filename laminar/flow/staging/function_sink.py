@@ -15,8 +15,10 @@ from laminar.flow.operators.grouping import with_column
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.io.schema import arranged, conform, without
 from laminar.io.schema_union import common_schema
+from laminar.support.redaction import redacted_repr
 
 
+@redacted_repr
 @dataclass(frozen=True, kw_only=True)
 class FunctionSink(StagedSink):
     """See :func:`for_each_batch`."""

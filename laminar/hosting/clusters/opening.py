@@ -33,6 +33,11 @@ def serve_elsewhere(
     if on is None and (scheduler or advertise):
         option = spell("--scheduler") if scheduler else spell("--advertise")
         raise ConfigError(f"{option} requires {spell('--on', 'ray')} or {spell('--on', 'dask')}")
+    if scheduler and ("@" in scheduler or "?" in scheduler):  # the libraries would log them
+        raise ConfigError(
+            f"{spell('--scheduler')} cannot contain credentials or options: pass only the address, "
+            "and set the others in the configuration of Ray or Dask"
+        )
     if advertise is not None:
         from laminar.hosting.links.addresses import check_advertise
 

@@ -37,7 +37,7 @@ from laminar.io.commit.hidden_folders import (
 from laminar.io.commit.replacement import Removal
 from laminar.io.naming import IN_A_TABLE, LOCK, MANIFEST, PENDING, STAGED, is_values, marker_names
 from laminar.io.target import File
-from laminar.support.access import copy_access, file_mode_in
+from laminar.support.access import PRIVATE_FOLDER, copy_access, file_mode_in, folder_mode_in
 from laminar.support.durable import replace_file, sync_folder
 from laminar.support.option_names import spell
 
@@ -157,6 +157,8 @@ class Staging:
                     check_append()
                 with self._marked_unfinished(names):
                     reveal_files(self.place, names, self.place)
+                    if not self._out.exists():  # the marker's folder is new, so it has the umask
+                        copy_access(self._hidden("commit"), self.place)
                     self._replace_output(partition)
                     notes = _delete_old_output(self._hidden("old"))
                 self._folders.recover(overwrites=self._overwrite)
@@ -380,11 +382,24 @@ class Staging:
             rename(left, self.place)  # this fences the earlier run
             adopt_files(self.place)
         else:
-            self.place.mkdir()
-        if self._out.exists():
-            copy_access(self._out, self.place)
+            self._make_new_folder()
         self._in_use.enter_context(outputs.in_use(self.place))
         self._folders.remove_abandoned(resume=self._resume)
+
+    def _make_new_folder(self) -> None:
+        """It is private until the commit, unless it is in or for a folder that others use.
+
+        A reader that lists hidden folders, as pyarrow does, fails on one that it cannot enter.
+        """
+        is_of_table = self._for_table or self._belongs_to_table
+        is_in_output = self._folders.is_inside or is_of_table or is_values(self._out.name)
+        existing = filter(Path.exists, (self._out, self._out.parent))
+        if not is_in_output and set(map(folder_mode_in, existing)) == {PRIVATE_FOLDER}:
+            self.place.mkdir(PRIVATE_FOLDER)
+            return
+        self.place.mkdir()
+        if self._out.exists():
+            copy_access(self._out, self.place)
 
 
 @contextmanager

@@ -44,7 +44,7 @@ from laminar.storage.cloud.tokens import (
     provide_azure_token,
     provide_google_token,
 )
-from laminar.support.paths import absolute_path, is_uri
+from laminar.support.paths import absolute_path, is_connection_string, is_uri
 from laminar.support.redaction import with_escaped_password, without_secrets
 
 if TYPE_CHECKING:
@@ -247,6 +247,17 @@ def iceberg_properties(uri: str) -> dict[str, str]:
         if ENDPOINT in settings:  # without a region, pyiceberg asks AWS about the bucket
             settings.setdefault("aws_region", "us-east-1")
     return {new: settings[old] for old, new in _ICEBERG_NAMES.items() if old in settings}
+
+
+def open_catalog(name: str) -> Any:
+    """Load the catalog ``name`` from PyIceberg's settings."""
+    from pyiceberg.catalog import load_catalog
+    from pyiceberg.utils.config import Config
+
+    uri = str((Config().get_catalog_config(name) or {}).get("uri", ""))
+    if "://" not in uri and is_connection_string(uri):  # PyIceberg's error would quote it
+        raise ConfigError(f"the uri of the Iceberg catalog {name} must start with a scheme")
+    return with_profile_endpoint(load_catalog(name))
 
 
 def with_profile_endpoint(catalog: Any) -> Any:

@@ -54,7 +54,7 @@ class ObjectStore:
             except BaseError as error:
                 raise ConfigError(
                     f"{self._display_name} is not a valid store: {_first_line(error)}"
-                ) from error
+                ) from None  # its other lines list the parts of the URI, with the password
         self._bucket: Any = bucket
 
     def __str__(self) -> str:

@@ -61,6 +61,7 @@ from laminar.io.read.tables.opening import open_version
 from laminar.io.read.tables.versions import Version
 from laminar.state.snapshot import Json
 from laminar.support.paths import is_uri
+from laminar.support.redaction import redacted_repr
 
 LISTED_MAX: Final = 32
 LISTED_WHEN_IDLE_MAX: Final = 2
@@ -92,6 +93,7 @@ class Available(NamedTuple):
     """Those that planning has read from the store, which workers then need not."""
 
 
+@redacted_repr
 @dataclass(frozen=True, slots=True)
 class Folder(WatchedSource):
     """A folder or a prefix to which files or rows are added; or a table."""

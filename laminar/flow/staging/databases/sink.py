@@ -20,11 +20,17 @@ from laminar.flow.staging.databases.table import SqlTable
 from laminar.flow.staging.rejections import rejected_folder, write_rows
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.support.extras import missing_extra
-from laminar.support.paths import user_path
+from laminar.support.paths import is_connection_string, user_path
 
 _POSTGRES: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 _SQLITE: Final = "sqlite:///"
-_NOT_A_PATH: Final = re.compile(r"^$|^:memory:|^[\w+]{2,}:|://|(^|\s)(host|dbname|password) *=")
+_NOT_A_PATH: Final = re.compile(
+    r"""^$ | ^:memory: | ^[\w+]{2,}: | ://
+    | (^|\s) (host|dbname) [ ]* = | ^ (data[ ]?source|file[ ]?name|database|dsn) [ ]* = [^/]* $
+    | ^ (?! [/~] | \.\.?/ ) .* [:;=@] (?! .* \.(db|sqlite)3? $ )""",
+    re.IGNORECASE | re.VERBOSE | re.DOTALL,
+)
+"""A relative path with the punctuation of a connection string needs the suffix of a database."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,8 +102,11 @@ def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -
             raise missing_extra("a PostgreSQL sink", "postgres", error) from error
         return PostgresTable(f"postgresql://{url[scheme.end() :]}", names, changes)
     path = url.removeprefix(_SQLITE)
-    if _NOT_A_PATH.search(path):  # the text may have a password, so it is not shown
-        raise ConfigError("url must start with postgresql://, or be the path of a SQLite file")
+    if _NOT_A_PATH.search(path) or is_connection_string(path):
+        raise ConfigError(  # the text may have a password, so it is not shown
+            "url must be postgresql://USER:PASSWORD@HOST/DATABASE, or the path of a SQLite file; "
+            "start a path with ./ if it has one of : ; = @"
+        )
     from laminar.flow.staging.databases.sqlite import SqliteTable
 
     return SqliteTable(user_path(path), names, changes)

@@ -16,7 +16,6 @@ import pyarrow as pa
 from deltalake.exceptions import CommitFailedError
 from deltalake.transaction import AddAction, create_table_with_add_actions
 
-from laminar.config.places import check_not_collapsed
 from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.delta import schema as delta_schema
 from laminar.io.commit.delta.files import live_files, partition_of, removal_arguments
@@ -44,6 +43,7 @@ from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import azure_place
 from laminar.storage.cloud.clients import delta_options
 from laminar.support.option_names import spell
+from laminar.support.paths import check_not_collapsed
 
 
 class DeltaTable:

@@ -6,12 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from pyiceberg.catalog import load_catalog
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.table import CommitTableResponse
 from pyiceberg.table.update import AddSnapshotUpdate, RemoveSnapshotsUpdate
 
-from laminar.storage.cloud.clients import with_profile_endpoint
+from laminar.storage.cloud.clients import open_catalog
 from laminar.storage.cloud.retries import with_catalog_retries, with_retries
 
 
@@ -34,7 +33,7 @@ class VerifyingCatalog:
 
     def __init__(self, name: str) -> None:
         self._retried = partial(with_catalog_retries, name)
-        self._catalog = with_profile_endpoint(self._retried(lambda: load_catalog(name)))
+        self._catalog = self._retried(lambda: open_catalog(name))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._catalog, name)

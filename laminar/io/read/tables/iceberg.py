@@ -12,7 +12,6 @@ from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
-from pyiceberg.catalog import load_catalog
 from pyiceberg.io import load_file_io
 from pyiceberg.io.pyarrow import schema_to_pyarrow
 from pyiceberg.manifest import DataFileContent, ManifestContent
@@ -36,7 +35,7 @@ from laminar.io.read.sources import (
 from laminar.io.read.tables.iceberg_bounds import decoded_bound, may_apply, summary_range
 from laminar.io.read.tables.iceberg_deletes import DeleteFiles
 from laminar.io.read.where.bounds import ALL_NULL, is_ordered
-from laminar.storage.cloud.clients import iceberg_properties, with_profile_endpoint
+from laminar.storage.cloud.clients import iceberg_properties, open_catalog
 from laminar.storage.cloud.request_threads import side_by_side
 from laminar.storage.cloud.retries import with_catalog_retries
 from laminar.support.paths import absolute_path
@@ -281,7 +280,7 @@ def is_data(entry: Any) -> bool:
 def _open(name: str) -> Any:
     if name.startswith("iceberg:"):
         catalog, _, identifier = name.removeprefix("iceberg:").partition(".")
-        opened = with_profile_endpoint(with_catalog_retries(catalog, lambda: load_catalog(catalog)))
+        opened = with_catalog_retries(catalog, lambda: open_catalog(catalog))
         table = with_catalog_retries(catalog, lambda: opened.load_table(identifier))
         properties = iceberg_properties(table.location()) | table.io.properties
         table.io = load_file_io(properties, table.location())

@@ -38,7 +38,7 @@ def rows(*ids):
 @pytest.fixture
 def table(tmp_path, monkeypatch):
     with load_catalog("c", uri=f"sqlite:///{tmp_path}/db", warehouse=tmp_path.as_uri()) as catalog:
-        monkeypatch.setattr(iceberg, "load_catalog", {"c": catalog}.get)
+        monkeypatch.setattr(iceberg, "open_catalog", {"c": catalog}.get)
         catalog.create_namespace("n")
         yield catalog.create_table("n.t", SCHEMA)
 
