@@ -3,6 +3,12 @@
 #   laminar keys new laminar.keys
 #   kubectl create secret generic laminar --from-file=keys=laminar.keys
 #   kubectl apply -f node.yaml
+#
+# Probes and Prometheus need no token. Commands in a pod derive theirs from the key:
+#
+#   kubectl exec laminar-0 -- laminar members
+#   kubectl exec laminar-0 -- laminar keys link    # open it while the next command runs
+#   kubectl port-forward laminar-0 7947
 apiVersion: v1
 kind: Service
 metadata:
@@ -49,6 +55,8 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: LAMINAR_KEYS_FILE
+              value: /etc/laminar/keys
           command:
             - laminar
             - node
@@ -57,7 +65,6 @@ spec:
             - --advertise=$(POD).laminar:7946
             - --seed=laminar-0.laminar:7946
             - --seed=laminar-1.laminar:7946
-            - --keys=/etc/laminar/keys
             - --admin=0.0.0.0:7947
             - --admin-allow-remote
           readinessProbe:

@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 import aiohttp
 import msgspec
 
+from laminar.admin.access import Challenge
 from laminar.errors import (
     AdminRefusedError,
     ClosedError,
@@ -17,7 +18,10 @@ from laminar.errors import (
     PeerUnreachableError,
     ProtocolError,
 )
-from laminar.net.address import parse_addr
+from laminar.net.address import format_addr, parse_addr
+from laminar.net.tcp import resolve
+from laminar.security.keyring import Keyring
+from laminar.security.user_key import user_keyring
 
 CONNECT_TIMEOUT_S: Final = 5.0
 ANSWER_TIMEOUT_S: Final = 30.0
@@ -26,6 +30,8 @@ ANSWER_TIMEOUT_S: Final = 30.0
 ANSWER_BYTES_MAX: Final = 1 << 28
 LINE_BYTES_MAX: Final = 1 << 26
 """Maximum size of one watch event; the largest is a complete metadata store."""
+
+_DIALLED_FOR_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 class AdminClient:
@@ -42,14 +48,23 @@ class AdminClient:
     :class:`~laminar.errors.ProtocolError` if the server is not a Laminar node.
     """
 
-    def __init__(self, addr: str, *, token: str | None = None) -> None:
-        """``addr`` is ``host:port``; ``token`` authorizes writes.
+    def __init__(
+        self, addr: str, *, token: str | None = None, keyring: Keyring | None = None
+    ) -> None:
+        """``addr`` is ``host:port``.
 
-        Raises :class:`~laminar.errors.ConfigError` when it is not of that form.
+        Without a ``token``, the client derives one from ``keyring``. It uses the user's key instead
+        if either side has no configured keys.
+
+        Raises :class:`~laminar.errors.ConfigError` when ``addr`` is not of that form.
         """
         parse_addr(addr)
-        self._addr = addr
-        self._headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+        self.addr = addr
+        self._keyring = keyring
+        self._derives_token = token is None
+        self._token = token
+        self._target = addr
+        """Where requests go. A derived token goes only to the IP address that proved the key."""
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -59,16 +74,22 @@ class AdminClient:
             total=None, connect=CONNECT_TIMEOUT_S, sock_read=ANSWER_TIMEOUT_S
         )
         self._session = aiohttp.ClientSession(
-            f"http://{self._addr}",
             timeout=timeout,
             auto_decompress=False,
-            headers={"Accept-Encoding": "identity", **self._headers},
+            headers={"Accept-Encoding": "identity"},
         )
         return self
 
     async def __aexit__(self, *_: object) -> None:
         if self._session is not None:
             await self._session.close()
+
+    async def token(self) -> str:
+        """Return a token that the server accepts."""
+        await self.download("/")
+        if self._token is None:
+            raise _unexpected_response("it asks for no token, or is of an earlier release")
+        return self._token
 
     async def get(self, path: str, **parameters: str) -> Any:
         """Return the decoded JSON response to a GET of ``path``."""
@@ -81,6 +102,8 @@ class AdminClient:
 
     async def change(self, method: str, path: str, body: bytes = b"", **parameters: str) -> Any:
         """Send a ``PUT`` or ``DELETE`` request, and return the decoded JSON response."""
+        if body:
+            await self.token()  # the value must not reach a server that lacks the key
         async with self._request(path, parameters, method, body) as response:
             return _decode(await self._body(response))
 
@@ -94,32 +117,70 @@ class AdminClient:
     async def _request(
         self, path: str, parameters: dict[str, str], method: str = "GET", body: bytes = b""
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        if self._session is None:
-            raise ClosedError("an AdminClient must be used inside its `async with` block")
         try:
-            pending = self._session.request(
-                method, path, params=parameters, data=body or None, allow_redirects=False
-            )
-            async with pending as response:
+            response = await self._send(method, path, parameters, body)
+            if response.status == 401 and self._derives_token:
+                async with response:
+                    await self._derive_token(self._refusal(401, await self._body(response)))
+                response = await self._send(method, path, parameters, body)
+            async with response:
                 if response.status != 200:
                     raise self._refusal(response.status, await self._body(response))
                 yield response
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             reason = getattr(error, "os_error", None) or "timed out"
             raise PeerUnreachableError(
-                f"no admin server responds at {self._addr} ({reason}): is `laminar node` running "
+                f"no admin server responds at {self.addr} ({reason}): is `laminar node` running "
                 "there, and is --admin the address that it prints at startup?"
             ) from error
         except asyncio.TimeoutError as error:  # noqa: UP041 - aiohttp's are of this one
             raise PeerLostError(
-                f"the node at {self._addr} has not responded for {ANSWER_TIMEOUT_S:g} s"
+                f"the node at {self.addr} has not responded for {ANSWER_TIMEOUT_S:g} s"
             ) from error
         except (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError) as error:
-            raise PeerLostError(f"the node at {self._addr} closed the connection") from error
+            raise PeerLostError(f"the node at {self.addr} closed the connection") from error
         except aiohttp.ClientError as error:
             raise _unexpected_response(
                 "is --admin the address of the node's admin server?"
             ) from error
+
+    async def _send(
+        self, method: str, path: str, parameters: dict[str, str], body: bytes
+    ) -> aiohttp.ClientResponse:
+        if self._session is None:
+            raise ClosedError("an AdminClient must be used inside its `async with` block")
+        return await self._session.request(
+            method,
+            f"http://{self._target}{path}",
+            params=parameters,
+            headers={} if self._token is None else {"Authorization": f"Bearer {self._token}"},
+            data=body or None,
+            allow_redirects=False,
+        )
+
+    async def _derive_token(self, refusal: AdminRefusedError | ProtocolError) -> None:
+        """Answer the challenge in a 401 response, or raise if the server has proved no key."""
+        if isinstance(refusal, ProtocolError):
+            raise refusal
+        try:
+            challenge = msgspec.convert(refusal.answer.get("challenge"), Challenge)
+        except msgspec.ValidationError:
+            raise refusal from None
+        keyring = (self._keyring if challenge.has_configured_keys else None) or user_keyring()
+        for _, (ip, port, *_) in await resolve(self.addr):
+            addr = format_addr(_DIALLED_FOR_WILDCARD.get(ip, ip), port)
+            if token := challenge.token(keyring.keys, addr):
+                self._target, self._token = addr, token
+                return
+        used = "the given keys" if keyring is self._keyring else "this user's key"
+        raise AdminRefusedError(
+            401,
+            f"the server at {self.addr} does not share {used}: pass the node's keys with --keys, "
+            "--config or LAMINAR_KEYS_FILE, or run this command without keys as the server's user "
+            "on its machine. Through a forwarded port, pass --token-file with the result of "
+            "`laminar keys token`",
+            refusal.answer,
+        )
 
     async def _body(self, response: aiohttp.ClientResponse) -> bytes:
         body = bytearray()

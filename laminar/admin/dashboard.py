@@ -69,7 +69,7 @@ class Dashboard:
         text, policy = live_page()
         headers = {
             "Content-Security-Policy": f"{policy}; connect-src 'self'; frame-ancestors 'none'",
-            "Cache-Control": "no-cache",
+            "Cache-Control": "no-store",
             "Referrer-Policy": "no-referrer",
             "Vary": "Accept",
             "X-Content-Type-Options": "nosniff",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hmac
 import ipaddress
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeAlias
@@ -11,8 +10,10 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from laminar.config.secret_file import read_secret
+from laminar.admin.access import Access
+from laminar.admin.link import TOKEN_PARAMETER
 from laminar.errors import ConfigError, LaminarError
+from laminar.net.address import format_addr
 
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -39,16 +40,26 @@ _FORWARDED: Final = {"forwarded", "via", "x-forwarded-for"}
 """Headers that mark a proxied request, which may be remote despite a loopback connection."""
 
 
-def guard(*, local: bool, token_file: str | None = None) -> Middleware:
+OPEN_PATHS: Final = ("/healthz", "/readyz", "/metrics")
+"""What can be read without a token. Every other request needs one."""
+
+_WRONG_TOKEN: Final = (
+    "the token is missing or wrong: open the link that `laminar keys link` prints, or send the "
+    "result of `laminar keys token` in the header `Authorization: Bearer TOKEN`"
+)
+
+
+def guard(access: Access, *, local: bool) -> Middleware:
     """Authorize each request, and turn errors into JSON responses.
 
     ``local`` means that the server listens on loopback only. A web page can still reach it by DNS
     rebinding, but cannot forge the ``Host`` and ``Origin`` headers. Writes must come from this
-    machine, with the token in ``token_file`` if there is one.
+    machine.
     """
 
     @web.middleware
     async def around(request: web.Request, handler: Handler) -> web.StreamResponse:
+        refusal = _check_token(request, access)
         try:
             changes = request.method not in ("GET", "HEAD")
             forwarded = any(name in request.headers for name in _FORWARDED)
@@ -60,21 +71,20 @@ def guard(*, local: bool, token_file: str | None = None) -> Middleware:
                 reason = "the Host header must be localhost or a loopback address"
                 raise web.HTTPForbidden(reason=reason)
             _check_origin(request)
-            if changes and token_file is not None:
-                _check_token(request, token_file)
+            if refusal and (changes or request.path not in OPEN_PATHS):
+                return _unauthorized(request, access, refusal)
             return await handler(request)
         except web.HTTPNotFound:
             return error_response(404, f"no route {request.path}; GET / lists the routes")
         except web.HTTPException as error:
             response = error_response(error.status, error.reason)
-            for name in ("Allow", "WWW-Authenticate"):
-                if name in error.headers:
-                    response.headers[name] = error.headers[name]
+            if "Allow" in error.headers:
+                response.headers["Allow"] = error.headers["Allow"]
             return response
-        except ConfigError as error:
-            return error_response(400, str(error))
         except LaminarError as error:
-            return error_response(503, str(error))
+            if refusal:  # the error's text may contain paths
+                return error_response(503, "the node is unavailable; send a token for the reason")
+            return error_response(400 if isinstance(error, ConfigError) else 503, str(error))
 
     return around
 
@@ -85,16 +95,24 @@ def _check_origin(request: web.Request) -> None:
         raise web.HTTPForbidden(reason="cross-origin request refused: Origin must match Host")
 
 
-def _check_token(request: web.Request, token_file: str) -> None:
-    scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-    expected = read_secret(token_file, "admin token").encode()
-    given = token.strip().encode(errors="surrogateescape")
-    if scheme.lower() != "bearer" or not hmac.compare_digest(given, expected):
-        raise web.HTTPUnauthorized(
-            reason="the admin token is missing or wrong: pass --token-file FILE, or send the "
-            "header `Authorization: Bearer TOKEN`",
-            headers={"WWW-Authenticate": "Bearer"},
-        )
+def _check_token(request: web.Request, access: Access) -> str | None:
+    """Why the request's token is refused; ``None`` if it is valid."""
+    scheme, _, bearer = request.headers.get("Authorization", "").partition(" ")
+    token = bearer.strip() if scheme.lower() == "bearer" else request.query.get(TOKEN_PARAMETER, "")
+    try:
+        return None if access.accepts(token) else _WRONG_TOKEN
+    except ConfigError:  # its text has the file's path
+        return "the node cannot use its `admin_server.token_file`: restore that file"
+
+
+def _unauthorized(request: web.Request, access: Access, reason: str) -> web.Response:
+    host, port, *_ = request.get_extra_info("sockname", ("", 0))  # none after a disconnect
+    is_local = request.remote == host or is_loopback_host(f"[{request.remote}]")
+    addr = format_addr(host.removeprefix("::ffff:"), port)
+    challenge = access.challenge(addr, is_local=is_local)
+    response = json_response({"error": reason, "challenge": challenge}, 401)
+    response.headers["WWW-Authenticate"] = "Bearer"
+    return response
 
 
 def is_loopback_host(host: str) -> bool:

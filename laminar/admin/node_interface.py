@@ -16,6 +16,7 @@ from laminar.errors import LaminarError
 from laminar.metadata.store import MetadataStore
 from laminar.metadata.voters import Voters
 from laminar.model import NodeId
+from laminar.security.keyring import Keyring
 
 
 class ServedNode(Protocol):
@@ -31,6 +32,9 @@ class ServedNode(Protocol):
 
     @property
     def voters(self) -> Voters: ...
+
+    @property
+    def keyring(self) -> Keyring | None: ...
 
     @property
     def local_addr(self) -> str: ...

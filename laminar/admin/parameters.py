@@ -7,18 +7,21 @@ from typing import Final
 
 from aiohttp import web
 
+from laminar.admin.link import TOKEN_PARAMETER
+
 _DIGITS_MAX: Final = 18
 
 
 def parameters_of(request: web.Request, *known: str) -> dict[str, str]:
     """Return the query parameters of ``request``, rejecting unknown and ambiguous ones."""
-    for name in request.query:
+    parameters = {name: value for name, value in request.query.items() if name != TOKEN_PARAMETER}
+    for name in parameters:
         if name not in known:
             takes = f"expected {' and '.join(known)}" if known else "this route has no parameters"
             raise web.HTTPBadRequest(reason=f"unknown parameter {name!r}: {takes}")
         if len(set(request.query.getall(name))) > 1:
             raise web.HTTPBadRequest(reason=f"parameter {name!r} has several values: pass one")
-    return dict(request.query)
+    return parameters
 
 
 def flag(parameters: Mapping[str, str], name: str) -> bool:

@@ -18,7 +18,7 @@ from laminar.admin.watch_stream import Watchers
 from laminar.cluster.gossip.member import MemberState
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY
 from laminar.consensus.statistics import NO_QUORUM_ADVICE
-from laminar.errors import NAMED_MAX
+from laminar.errors import NAMED_MAX, ClosedError
 from laminar.model import NodeId, node_id
 
 INDEX: Final = """\
@@ -80,8 +80,7 @@ class Routes:
 
     async def healthz(self, request: web.Request) -> web.Response:
         parameters_of(request)
-        if self._node.error is not None:
-            return error_response(503, str(self._node.error))
+        self._check_running()
         health: dict[str, object] = {"node": self._node.id, "addr": self._node.local_addr}
         consensus = self._node.statistics().consensus
         if consensus is not None and consensus.has_quorum is not None:
@@ -92,8 +91,7 @@ class Routes:
 
     async def readyz(self, request: web.Request) -> web.Response:
         wanted = number(parameters_of(request, "min_members"), "min_members", "1")
-        if self._node.error is not None:
-            return error_response(503, str(self._node.error))
+        self._check_running()
         ready = await self._node.reachable()
         missing = {
             node: member.state.value
@@ -137,6 +135,10 @@ class Routes:
         if value is None:
             return error_response(404, await self._why_missing(node, key))
         return json_response({"node": node, "key": key, "value": value})
+
+    def _check_running(self) -> None:
+        if self._node.error is not None:
+            raise ClosedError(str(self._node.error))
 
     async def _why_missing(self, node: NodeId, key: str) -> str:
         members = self._node.members()

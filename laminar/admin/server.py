@@ -11,17 +11,19 @@ import anyio
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
+from laminar.admin.access import Access
+from laminar.admin.link import link_to
 from laminar.admin.middleware import guard
 from laminar.admin.node_interface import ServedNode
 from laminar.admin.routes import Routes
 from laminar.admin.watch_stream import Watchers
 from laminar.config import ADMIN_ADDR, AdminConfig
 from laminar.config.arguments import checks_arguments
-from laminar.config.secret_file import read_secret
 from laminar.errors import ClosedError, ConfigError
 from laminar.net.address import format_addr, parse_addr, reaches_beyond_loopback
 from laminar.net.tasks import closed_on_error
 from laminar.net.tcp import listening_socket
+from laminar.security.keyring import Keyring
 
 _BUSY_BODY: Final = b'{"error":"too many connections"}\n'
 _BUSY: Final = (
@@ -49,15 +51,21 @@ class HttpServer:
     It runs on asyncio, with or without uvloop.
     """
 
-    def __init__(self, listen: str, table: Table, label: str, config: AdminConfig) -> None:
+    def __init__(
+        self,
+        listen: str,
+        table: Table,
+        label: str,
+        config: AdminConfig,
+        keyring: Keyring | None = None,
+    ) -> None:
         """Prepare to serve at ``listen`` (``host:port``; port 0 lets the system choose).
 
-        ``label`` describes the exposed data in error messages. Raises
-        :class:`~laminar.errors.ConfigError` for an invalid address.
+        ``label`` describes the exposed data in error messages. Tokens derive from ``keyring``, and
+        from the user's key. Raises :class:`~laminar.errors.ConfigError` for an invalid address.
         """
         parse_addr(listen)
-        if config.token_file is not None:
-            read_secret(config.token_file, "admin token")  # fail now, not at the first write
+        self._access = Access(keyring, config.token_file)
         self._listen = listen
         self._table = table
         self._label = label
@@ -86,8 +94,8 @@ class HttpServer:
             local = not reaches_beyond_loopback(self._local_addr)
             if not local and not self._config.allow_remote:
                 raise ConfigError(
-                    f"{self._listen} allows other machines to read {self._label}: listen at "
-                    "127.0.0.1, or set AdminConfig.allow_remote=True"
+                    f"{self._listen} would send {self._label} to other machines unencrypted: "
+                    "listen at 127.0.0.1, or set AdminConfig.allow_remote=True"
                 )
             self._runner = runner = self._make_runner(local)
             await runner.setup()
@@ -109,10 +117,15 @@ class HttpServer:
             raise ClosedError("an HTTP server must be used inside its `async with` block")
         return self._local_addr
 
+    @property
+    def url(self) -> str:
+        """The link to the dashboard. It contains a token for this server, so do not log it."""
+        return link_to(self.local_addr, self._access.token)
+
     def _make_runner(self, local: bool) -> web.AppRunner:
         app = web.Application(
             client_max_size=self._config.request_bytes_max,
-            middlewares=[guard(local=local, token_file=self._config.token_file)],
+            middlewares=[guard(self._access, local=local)],
         )
         app.add_routes(self._table(self._watchers))
         return web.AppRunner(
@@ -139,7 +152,7 @@ class Admin(HttpServer):
     ::
 
         async with Node(config) as node, Admin(node) as admin:
-            print(f"http://{admin.local_addr}/")
+            print(admin.url)
 
     It listens only on loopback unless ``config`` allows more, and requires asyncio or uvloop.
     """
@@ -155,7 +168,8 @@ class Admin(HttpServer):
         def table(watchers: Watchers) -> list[web.RouteDef]:
             return Routes(node, watchers).table()
 
-        super().__init__(listen, table, f"the full state of {node.id}", config or AdminConfig())
+        label = f"the full state of {node.id}"
+        super().__init__(listen, table, label, config or AdminConfig(), node.keyring)
 
 
 class _RejectedConnection(asyncio.Protocol):

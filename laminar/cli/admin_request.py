@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
+from urllib.parse import parse_qs
 
 import anyio
 
 from laminar.admin.client import AdminClient
+from laminar.admin.link import TOKEN_PARAMETER
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import EXIT_FAILURE, EXIT_OK, give_up, print_error
 from laminar.cli.text import one_line
 from laminar.config.secret_file import read_secret
 from laminar.errors import ConfigError, LaminarError
+from laminar.security import keyring_file
+from laminar.security.keyring import Keyring
+from laminar.support.paths import user_path
 
 
 def admin_request(
@@ -23,16 +29,34 @@ def admin_request(
 ) -> int:
     """Run ``question`` against the admin server that ``arguments`` name; returns the exit code.
 
-    Raises :class:`~laminar.errors.ConfigError` if the address is invalid.
+    Raises :class:`~laminar.errors.ConfigError` if the address or a file is invalid.
     """
-    token_file = getattr(arguments, "token_file", None)  # only commands that write have it
-    token = None if token_file is None else read_secret(token_file, "admin token")
+    addr, _, query = arguments.admin.partition("?")
+    token = parse_qs(query).get(TOKEN_PARAMETER, [None])[0]
+    if token is None and arguments.token_file is not None:
+        token = read_secret(arguments.token_file, "admin token")
+    keyring = _configured_keys(arguments) if token is None else None
 
     async def work() -> None:
-        async with AdminClient(arguments.admin, token=token) as client:
+        async with AdminClient(addr.rstrip("/"), token=token, keyring=keyring) as client:
             await question(arguments, client)
 
     return anyio.run(partial(exit_code, work), backend="asyncio")
+
+
+def _configured_keys(arguments: argparse.Namespace) -> Keyring | None:
+    """The keys that a node would have with these flags and this environment."""
+    path = arguments.keys or os.environ.get("LAMINAR_KEYS_FILE")
+    keys: tuple[bytes, ...] = ()
+    if not path and (arguments.config or "LAMINAR_SHUFFLE_KEYS" in os.environ):
+        from laminar.node.settings import read_config  # slow to import
+
+        overrides = {"node": "client", "admin": "none"}  # the file need not name a node
+        config = read_config(arguments.config, environ=os.environ, overrides=overrides)
+        path, keys = config.keys_file, config.shuffle.keys
+    if path:
+        return keyring_file.load(user_path(path))
+    return Keyring(keys) if keys else None
 
 
 async def exit_code(work: Callable[[], Awaitable[None]]) -> int:

@@ -14,7 +14,7 @@ class AdminConfig:
     """Settings of the admin HTTP server."""
 
     allow_remote: bool = False
-    """Allow listening beyond loopback. Reads are unauthenticated and traffic is unencrypted."""
+    """Allow listening beyond loopback. Traffic is unencrypted, including its tokens."""
 
     connections_max: int = 128
     """Maximum concurrent connections; further ones are rejected."""
@@ -29,8 +29,8 @@ class AdminConfig:
     """Interval between the empty keepalive lines of an idle watch."""
 
     token_file: str | None = None
-    """A file with the bearer token that every write request must present. It is read for each
-    write, so it can be rotated. Without it, any local user can write."""
+    """A file with a fixed token, which is accepted as well as those derived from keys. It is read
+    for each request, so it can be rotated."""
 
     request_bytes_max: int = MIB
     """Largest request body."""

@@ -135,7 +135,7 @@ class Context(FunctionMethods):
 
     @property
     def dashboard_url(self) -> str | None:
-        """The URL of the dashboard, or ``None`` if the context was created without one."""
+        """The dashboard's link, with its token; ``None`` if the context has no dashboard."""
         if self._dashboard is None:
             return None
         return self._dashboard.url

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from laminar.cluster.gossip.agent import GossipAgent
     from laminar.metadata.store import MetadataStore
     from laminar.metadata.voters import Voters
+    from laminar.security.keyring import Keyring
 
 
 @checks_arguments()
@@ -158,7 +159,9 @@ class Node(DataPlane):
         text = f"{self.id} listens at {self.local_addr}" + (f" as {at}" * (at != self.local_addr))
         log(Event("listening", f"{text}, cluster {self.config.shuffle.cluster!r}", addr=at))
         if (addr := self.admin_addr) is not None:
-            log(Event("admin", f"admin server at http://{addr}/", addr=addr))
+            from laminar.admin.link import link_for_log
+
+            log(Event("admin", f"admin server at {link_for_log(addr)}", addr=addr))
         self._refuse_after_fork()
         self._block.__enter__()
         return self
@@ -304,6 +307,16 @@ class Node(DataPlane):
     def admin_addr(self) -> str | None:
         """The admin server's address, if there is one."""
         return None if self._admin is None else self._admin.local_addr
+
+    @property
+    def admin_url(self) -> str | None:
+        """The link to the admin server's dashboard. It contains a token, so do not log it."""
+        return None if self._admin is None else self._admin.url
+
+    @property
+    def keyring(self) -> Keyring | None:
+        """The node's current keys, if it has any."""
+        return self._keys.ring
 
     @property
     def error(self) -> LaminarError | None:

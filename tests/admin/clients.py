@@ -2,9 +2,12 @@
 
 import json
 from contextlib import asynccontextmanager
+from urllib.request import Request, urlopen
 
 import aiohttp
+import anyio
 
+from laminar.admin.client import AdminClient
 from laminar.admin.server import Admin
 from laminar.config import GossipConfig
 from laminar.node.config import NodeConfig
@@ -17,12 +20,37 @@ def config_of(name, *seeds):
     return NodeConfig(name, seeds=seeds, gossip=QUICK)
 
 
+def token_in(link):
+    return link.partition("?token=")[2]
+
+
+def bearer(link):
+    """The header with the token of a dashboard's link."""
+    return {"Authorization": f"Bearer {token_in(link)}"}
+
+
+def open_as_owner(addr, path):
+    """``urlopen`` with the token that this user's commands derive, if the server asks for one."""
+
+    async def derive():
+        async with AdminClient(addr) as client:
+            await client.download("/")
+            return client._token
+
+    headers = {"Authorization": f"Bearer {anyio.run(derive)}"}
+    return urlopen(Request(f"http://{addr}{path}", headers=headers), timeout=30)
+
+
+def open_events(link):
+    return urlopen(link.replace("/?", "/events?"))
+
+
 @asynccontextmanager
 async def admin_of(node, config=None):
     """A server of ``node``, and a client of it."""
     async with (
         Admin(node, "127.0.0.1:0", config=config) as admin,
-        aiohttp.ClientSession(f"http://{admin.local_addr}") as client,
+        aiohttp.ClientSession(f"http://{admin.local_addr}", headers=bearer(admin.url)) as client,
     ):
         yield admin, client
 

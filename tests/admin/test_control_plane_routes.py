@@ -36,7 +36,7 @@ async def test_every_write_route_requires_the_current_token(tmp_path):
         async with AdminClient(admin.local_addr, token="secret") as authorized:
             await authorized.change("PUT", "/metadata/k", b"1")
             file.write_text("rotated")
-            with pytest.raises(AdminRefusedError, match="--token-file"):
+            with pytest.raises(AdminRefusedError, match="token is missing or wrong"):
                 await authorized.change("DELETE", "/metadata/k")
         assert (await node.metadata.get("k")).value == b"1"
 

@@ -61,6 +61,7 @@ async def test_browsers_get_a_page_that_loads_nothing_from_elsewhere():
     async with served_node() as (_, client), client.get("/", headers=HTML) as response:
         text = await response.text()
         assert (response.status, response.content_type) == (200, "text/html")
+        assert response.headers["Referrer-Policy"] == "no-referrer"  # the URL has the token
         policy = response.headers["Content-Security-Policy"]
     assert policy.startswith("default-src 'none'; ")
     assert "; script-src 'sha256-" in policy
@@ -118,7 +119,7 @@ async def test_watcher_receives_the_final_state():
 async def test_the_page_in_a_browser(width, scheme, tmp_path):
     run = Run()
     async with served(run) as (dashboard, server), browser.browser() as page:
-        await page.open(f"http://{server.local_addr}/", width=width, scheme=scheme)
+        await page.open(server.url, width=width, scheme=scheme)
         await page.until("document.querySelector('.chart')")
         text = await page.evaluate("document.body.innerText")
         for part in (Run.EVIL, "50% read · 25% written", "3.0 MiB", "Rows in 5 partitions"):
@@ -137,3 +138,27 @@ async def test_the_page_in_a_browser(width, scheme, tmp_path):
         await dashboard.end()
         await page.until("document.getElementById('state').textContent.startsWith('finished')")
         assert page.errors == []
+
+
+@browser.missing
+@limited
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+@pytest.mark.slow
+async def test_the_link_of_a_node_survives_a_reload_and_stores_nothing_in_the_browser():
+    async with (
+        Node(config_of("a")) as node,
+        Admin(node, "127.0.0.1:0") as admin,
+        browser.browser() as page,
+    ):
+        await page.open(admin.url)
+        await page.until("document.title === 'node a'")
+        await page.evaluate("window.isOld = true")
+        await page.call("Page.reload")
+        while await page.evaluate("window.isOld"):
+            pass
+        await page.until("document.title === 'node a'")
+        assert (await page.call("Network.getCookies"))["cookies"] == []
+        assert await page.evaluate("localStorage.length + sessionStorage.length") == 0
+        assert page.errors == []
+        await page.open(f"http://{admin.local_addr}/")
+        await page.until("document.body?.innerText.includes('laminar keys link')")

@@ -2,17 +2,20 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
+from laminar.admin.access import Access
 from laminar.admin.middleware import guard, is_loopback_host
 
 
 async def status_of(host, *, local, method="GET", remote="127.0.0.1"):
     """The response status of a request with this ``Host`` header."""
-    request = make_mocked_request(method, "/", headers={"Host": host}).clone(remote=remote)
+    access = Access(None, None)
+    headers = {"Host": host, "Authorization": f"Bearer {access.token}"}
+    request = make_mocked_request(method, "/", headers=headers).clone(remote=remote)
 
     async def handler(request):
         return web.Response(text="done")
 
-    return (await guard(local=local)(request, handler)).status
+    return (await guard(access, local=local)(request, handler)).status
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from laminar.errors import AdminRefusedError, ClosedError, ConfigError, StreamBr
 from laminar.net.address import parse_addr
 from laminar.node.config import NodeConfig
 from laminar.node.node import Node
-from tests.admin.clients import config_of, get_error, get_json, read_event, served_node
+from tests.admin.clients import bearer, config_of, get_error, get_json, read_event, served_node
 from tests.conftest import BACKENDS
 from tests.wiring import free_addr, limited
 
@@ -60,7 +60,9 @@ async def test_node_starts_the_configured_admin_server():
     async with Node(config) as node:
         _, port = parse_addr(node.admin_addr)
         async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as client:
-            (member,) = (await get_json(client, "/members"))["members"]
+            (member,) = (await get_json(client, "/members", headers=bearer(node.admin_url)))[
+                "members"
+            ]
             assert member["node"] == "a"
             async with client.get("/metrics") as response:
                 assert 'laminar_node_info{cluster="laminar",node="a"' in await response.text()
@@ -107,7 +109,7 @@ async def test_closing_ends_watch_streams():
         client = aiohttp.ClientSession()
         async with Admin(node, "127.0.0.1:0") as admin:
             addr = admin.local_addr
-            response = await client.get(f"http://{addr}/members?watch")
+            response = await client.get(f"http://{addr}/members?watch", headers=bearer(admin.url))
             assert (await read_event(response))["node"] == "a"
             began = anyio.current_time()
         assert anyio.current_time() - began < AdminConfig().close_timeout_s
@@ -133,7 +135,7 @@ async def test_server_can_be_cancelled_while_serving():
         with anyio.CancelScope() as scope:
             async with Admin(node, "127.0.0.1:0") as admin:
                 url = f"http://{admin.local_addr}"
-                response = await client.get(f"{url}/members?watch")
+                response = await client.get(f"{url}/members?watch", headers=bearer(admin.url))
                 await read_event(response)
                 await get_json(client, f"{url}/healthz")  # and the connection is kept
                 scope.cancel()

@@ -7,15 +7,16 @@ import signal
 import subprocess
 import sys
 import time
-import urllib.request
 from contextlib import contextmanager
 from datetime import datetime, timedelta
+from urllib.request import urlopen
 
 import pytest
 
 from laminar.cli.signals import REPEAT_S
 from laminar.net.address import parse_addr
 from laminar.security import keyring_file
+from tests.admin.clients import open_as_owner, token_in
 from tests.wiring import free_addr
 
 SETTINGS = """
@@ -242,6 +243,22 @@ def test_an_address_that_is_not_an_admin_server_is_reported(pair):
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--shards", "2")])
+def test_a_key_holder_gets_the_link_of_a_node_that_logs_no_token(start, tmp_path, options):
+    keyring_file.create(tmp_path / "keys")
+    with start("k", "--keys", tmp_path / "keys", *options) as node:
+        event = node.wait_event("admin")
+        arguments = "--keys", tmp_path / "keys", "--admin", event["addr"]
+        link = run("keys", "link", *arguments).stdout.strip()
+        token = run("keys", "token", *arguments).stdout.strip()
+        assert (link, token_in(link)) == (f"http://{event['addr']}/?token={token}", token)
+        with urlopen(link) as index:
+            assert b"node k" in index.read()
+        node.process.terminate()
+        assert token not in json.dumps(event) + "".join(node.process.communicate(timeout=30))
+
+
 def members_of(node):
     done = run("members", "--json", "--admin", node.admin)
     return {member["node"]: member for member in json.loads(done.stdout)}
@@ -364,7 +381,7 @@ def test_a_node_exits_when_a_newer_node_takes_its_id(a, start):
 def rounds(admin):
     """The node's count of gossip rounds, polled once per round."""
     time.sleep(0.1)
-    with urllib.request.urlopen(f"http://{admin}/statistics") as response:
+    with open_as_owner(admin, "/statistics") as response:
         return json.load(response)["discovery"]["gossip"]["rounds"]
 
 

@@ -4,8 +4,9 @@ import json
 import subprocess
 import time
 from urllib.error import HTTPError
-from urllib.request import urlopen
 
+from laminar.errors import RemoteError
+from tests.admin.clients import open_as_owner
 from tests.compat.releases import PROJECT, Release
 from tests.wiring import free_addr
 
@@ -31,7 +32,7 @@ def wait_for(condition):
                 return result
         except HTTPError as error:  # the node is not ready
             error.close()
-        except OSError as error:
+        except (OSError, RemoteError) as error:
             last = error
         time.sleep(0.2)
     raise TimeoutError from last
@@ -67,7 +68,7 @@ class VoterProcesses:
         self.kill(self.processes)
 
     def get(self, name, path):
-        with urlopen(f"http://{self.admin[name]}{path}", timeout=30) as reply:
+        with open_as_owner(self.admin[name], path) as reply:
             return json.load(reply)
 
     def cli(self, name, line, code=0):

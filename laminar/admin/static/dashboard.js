@@ -124,14 +124,16 @@ function show(overview) {
 }
 
 function follow() {
-  const events = new EventSource("events");
+  const events = new EventSource("events" + location.search); // the token; a cookie would also go to other ports
   events.onmessage = event => {
     show(JSON.parse(event.data));
     if (latest.headline.ended) events.close();
   };
   events.onerror = () => {
     at("state").textContent = latest ? `disconnected after ${duration(latest.headline.seconds)}; retrying …` : "cannot connect; retrying …";
-    if (events.readyState === EventSource.CLOSED) setTimeout(follow, 3000); // refused: it does not try again itself
+    if (events.readyState !== EventSource.CLOSED) return;
+    at("state").textContent = "refused; retrying … A restarted server has a new link.";
+    setTimeout(follow, 3000); // it does not try again itself
   };
 }
 if (at("overview")) show(JSON.parse(at("overview").textContent));

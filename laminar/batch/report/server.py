@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import Self
 
 from laminar.admin.dashboard import Dashboard
+from laminar.admin.link import print_link
 from laminar.admin.overview import Activity, Headline, Overview, Recorder
 from laminar.admin.server import HttpServer
 from laminar.batch.request.options import DASHBOARD_ADDR
@@ -46,8 +46,7 @@ class DashboardServer:
                     f"the dashboard {error}: change {spell('--dashboard-listen')}"
                 ) from error
             self._exit_stack = stack.pop_all()
-        with suppress(OSError):  # a closed standard error does not stop a job
-            print(f"dashboard: {self.url}", file=sys.stderr, flush=True)  # noqa: T201
+        print_link(self.url)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -62,7 +61,7 @@ class DashboardServer:
         async with HttpServer(
             self._listen, dashboard.table, "the run's progress", config
         ) as server:
-            yield f"http://{server.local_addr}/"
+            yield server.url
             await dashboard.end()
 
     def _current_overview(self) -> Overview:

@@ -1,17 +1,21 @@
-"""``laminar keys``: creates, shows and edits keyring files, which nodes reload on change."""
+"""``laminar keys``: creates, shows and edits keyring files, and derives admin tokens."""
 
 from __future__ import annotations
 
 import argparse
 import json
 import secrets
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from laminar.admin.link import link_to
 from laminar.cli.streams import EXIT_OK
 from laminar.config import KEY_BYTES_TYPICAL
 from laminar.errors import ConfigError
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring, key_id
+
+if TYPE_CHECKING:
+    from laminar.admin.client import AdminClient
 
 _THEN: Final = "copy {file} to all nodes, and verify with `laminar kv scan node:keys`"
 
@@ -21,6 +25,10 @@ def run(arguments: argparse.Namespace) -> int:
 
     Raises :class:`~laminar.errors.ConfigError` if a file is not a keyring or cannot be created.
     """
+    if arguments.action in ("token", "link"):
+        from laminar.cli.admin_request import admin_request  # it loads an HTTP client
+
+        return admin_request(arguments, _print_token)
     file, action = arguments.file, arguments.action
     if action == "new":
         identity = keyring_file.create(file).ids[0].hex()
@@ -33,6 +41,11 @@ def run(arguments: argparse.Namespace) -> int:
         keyring_file.save(file, keyring)
         print(f"{_format_keyring(keyring, as_json=False)}\n{_THEN.format(file=file)}")
     return EXIT_OK
+
+
+async def _print_token(arguments: argparse.Namespace, client: AdminClient) -> None:
+    token = await client.token()
+    print(link_to(client.addr, token) if arguments.action == "link" else token, flush=True)
 
 
 def _changed(keyring: Keyring, action: str, chosen: str | None) -> tuple[bytes, ...]:

@@ -49,7 +49,7 @@ async def _backup(arguments: argparse.Namespace, client: AdminClient) -> None:
             advice = "--local saves this voter's replica without a quorum"
             raise StoreError(f"{error}; {advice}") from error
         raise
-    state = decode_backup(data, f"the response of {arguments.admin}")
+    state = decode_backup(data, f"the response of {client.addr}")
     _save(Path(arguments.file), data)
     summary = {"file": arguments.file, "keys": len(state), "revision": state.revision}
     text = f"Saved {plural(len(state), 'key')} at revision {state.revision} to {arguments.file}."

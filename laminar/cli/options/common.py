@@ -54,7 +54,7 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
 
 
 def _addr(text: str) -> str:
-    """Parse an address, or the URL that a node prints for its admin server."""
+    """Parse an address, or the link to a dashboard, whose query keeps the token."""
     if text == "none":  # valid for a node, where it disables the admin server
         origin = f", set by {ADMIN_VARIABLE}" if os.environ.get(ADMIN_VARIABLE) == text else ""
         raise argparse.ArgumentTypeError(
@@ -66,24 +66,32 @@ def _addr(text: str) -> str:
 
 def add_query_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that select the node to query and the output format."""
-    parser.add_argument(
+    add_server_options(parser)
+    parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def add_server_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that select an admin server, and the source of its token."""
+    add = parser.add_argument
+    add(
         "--admin",
         metavar="HOST:PORT",
         type=_addr,
         default=os.environ.get(ADMIN_VARIABLE, ADMIN_ADDR),
         help=f"address of the node's admin server (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
     )
-    parser.add_argument("--json", action="store_true", help="print JSON")
-
-
-def add_token(parser: argparse.ArgumentParser) -> None:
-    """The option of commands that write through an admin server."""
-    parser.add_argument(
+    add(
+        "--keys",
+        metavar="FILE",
+        help="the node's keyring file (default $LAMINAR_KEYS_FILE, or this user's key)",
+    )
+    add("--config", metavar="FILE", help="a node's settings file, from which to take the keys")
+    add(
         "--token-file",
         type=os.path.expanduser,
         metavar="FILE",
         default=os.environ.get(TOKEN_VARIABLE),
-        help=f"file with the node's admin token, if it requires one (default ${TOKEN_VARIABLE})",
+        help=f"file with a token to use instead of keys (default ${TOKEN_VARIABLE})",
     )
 
 

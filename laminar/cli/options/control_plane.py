@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from laminar.cli.options.common import Adder, add_command, add_query_options, add_token
+from laminar.cli.options.common import Adder, add_command, add_query_options
 
 STATUS_EXAMPLES: Final = """\
 examples:
@@ -68,7 +68,6 @@ def _add_voters(add: Adder) -> None:
     ):
         action = actions.add_parser(name, help=title)
         action.add_argument("node", metavar="NODE", help="node id of the voter")
-        add_token(action)
         add_query_options(action)
 
 
@@ -91,7 +90,6 @@ def _add_metadata(add: Adder) -> None:
         if name == "set":
             action.add_argument("value", metavar="VALUE", help="new value")
         if name != "get":
-            add_token(action)
             action.add_argument(
                 "--revision", metavar="N", help="require this revision; 0 requires an absent key"
             )

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from laminar.cli.options.common import Adder, add_command
+from laminar.cli.options.common import Adder, add_command, add_server_options
 
 EXAMPLES: Final = """\
 examples:
   laminar keys new laminar.keys
   laminar keys add laminar.keys
   laminar keys use laminar.keys 5ce53a2d1b9f0c44
+  laminar keys link --admin 127.0.0.1:7947
 """
 
 
@@ -20,7 +21,7 @@ def register(add: Adder) -> None:
     keys = add_command(
         add,
         "keys",
-        "manage a cluster's keyring file",
+        "manage a cluster's keyring file, or get an admin token",
         "Create, inspect and edit keyring files. Nodes reload the file when it changes.\n"
         "To rotate a key without downtime, run add, use and remove, and copy the file to\n"
         "all nodes after each step.",
@@ -40,3 +41,10 @@ def register(add: Adder) -> None:
             action.add_argument("id", metavar="ID", help="key id, as listed by `laminar keys show`")
         if name == "show":
             action.add_argument("--json", action="store_true", help="print JSON")
+    for name, title in (
+        ("token", "print a token for a running admin server or dashboard"),
+        ("link", "print the link to a running dashboard, with its token"),
+    ):
+        add_server_options(
+            actions.add_parser(name, help=title, description=f"{title.capitalize()}.")
+        )

@@ -72,6 +72,6 @@ def register(add: Adder) -> None:
     node.add_argument(
         "--admin-allow-remote",
         action="store_true",
-        help="allow a non-loopback --admin address; reads are not authenticated",
+        help="allow a non-loopback --admin address; its traffic is not encrypted",
     )
     node.add_argument("--json", action="store_true", help="log events as JSON lines")

@@ -149,7 +149,7 @@ def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = J
         "--dashboard-listen",
         dest="dashboard",
         metavar="HOST:PORT",
-        help="serve the dashboard at this address, without authentication",
+        help="serve the dashboard at this address, without encryption",
     )
     add(
         "--report",

@@ -59,8 +59,8 @@ def run(
     one for at most 1 MiB of files without event time or a function of yours. ``on`` selects a
     cluster such as ``ray`` or ``dask``; see
     :func:`~laminar.hosting.clusters.opening.cluster_host` for ``scheduler`` and ``advertise`` too.
-    ``admin`` is the ``host:port`` at which to serve ``/metrics``. Progress goes to ``on_progress``,
-    and worker failures and output to ``on_event``; both default to standard error.
+    ``admin`` is the ``host:port`` of a dashboard and of ``/metrics``. Progress goes to
+    ``on_progress``, and worker failures and output to ``on_event``; both default to standard error.
     ``wire_compression``, ``ports``, ``interface`` and ``encryption`` match ``laminar run``.
 
     With ``available_now``, the run reads what each source has at its start, commits the output and

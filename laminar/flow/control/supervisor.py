@@ -16,6 +16,7 @@ from typing import Final
 
 import anyio
 
+from laminar.admin.link import print_link
 from laminar.admin.statistics import JobStatistics
 from laminar.checkpoint.job import Job as CoordinatedJob
 from laminar.checkpoint.log import JobLog
@@ -135,6 +136,8 @@ class Supervisor:
             Node(self._own_config(host.network)) as node,
             anyio.create_task_group() as tasks,
         ):
+            if node.admin_url is not None:
+                print_link(node.admin_url)
             self._seeds = (node.local_addr,)
             node.jobs[self._name] = self._progress
             tasks.start_soon(self._pool.run, WorkerLinks(node))

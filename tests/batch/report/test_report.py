@@ -7,7 +7,6 @@ import re
 import signal
 import time
 from dataclasses import replace
-from urllib.request import urlopen
 
 import datafusion
 import numpy as np
@@ -29,6 +28,7 @@ from laminar.errors import ConfigError, FunctionError, QueryError
 from laminar.support.task_times import TaskTimes
 from laminar.support.units import duration
 from tests import browser
+from tests.admin.clients import open_events, token_in
 from tests.batch.test_faults import marks
 
 __all__ = ["marks"]
@@ -64,7 +64,7 @@ def overview_in(report):
 
 
 def live_overview(url):
-    with urlopen(f"{url}events") as events:
+    with open_events(url) as events:
         return json.loads(next(line for line in events if line.startswith(b"data:"))[5:])
 
 
@@ -191,6 +191,7 @@ def test_the_dashboard_of_a_context_shows_each_job_as_its_report_does(context, r
     for query in ("select 1", GROUPS):
         context.sql(query, report=report)
         live, saved = live_overview(context.dashboard_url), overview_in(report)
+        assert token_in(context.dashboard_url) not in report.read_text() + repr(context)
         assert (live["headline"]["title"], live["headline"]["ended"]) == (query, False)
         assert all(live[key] == saved[key] for key in ("graph", "tasks", "limit"))
 

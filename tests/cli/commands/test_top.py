@@ -9,7 +9,6 @@ import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from urllib.request import urlopen
 
 import anyio
 import numpy as np
@@ -20,6 +19,7 @@ import pytest
 from laminar.admin.overview import Recorder
 from laminar.batch.report.activity import run_activity
 from laminar.cli.commands.top import STEPS_MAX, render, steps
+from tests.admin.clients import open_events
 from tests.admin.fake_run import Run, served
 from tests.batch.report.test_activity import CALL, NOW, SPEC
 from tests.terminal import visible_lines
@@ -52,7 +52,10 @@ def running(*arguments):
     line = command("shuffle", *arguments, "--dashboard", "--quiet")
     with subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process:
         announcement = process.stderr.readline()
-        yield process, re.fullmatch(r"dashboard: (http://127\.0\.0\.1:\d+/)\n", announcement)[1]
+        yield (
+            process,
+            re.fullmatch(r"dashboard: (http://127\.0\.0\.1:\d+/\?token=\w+)\n", announcement)[1],
+        )
 
 
 @pytest.mark.slow
@@ -61,7 +64,7 @@ async def test_without_a_terminal_top_prints_one_snapshot():
     async with served(Run()) as (_, server):
         done = await anyio.run_process(command("top", "--json", "--admin", server.local_addr))
         assert json.loads(done.stdout)["headline"]["title"] == Run.EVIL
-        done = await anyio.run_process(command("top", "--admin", f"http://{server.local_addr}/"))
+        done = await anyio.run_process(command("top", "--admin", server.url))
         assert done.stdout.decode().startswith(f"{Run.EVIL}  shuffling  ")
 
 
@@ -91,7 +94,7 @@ async def test_on_a_terminal_top_redraws_until_the_run_ends(monkeypatch):
 
 def last_event(url):
     """The dashboard's final event."""
-    with urlopen(f"{url}events") as response:
+    with open_events(url) as response:
         *_, last = (line for line in response if line.startswith(b"data: "))
     return json.loads(last.removeprefix(b"data: "))
 

@@ -5,7 +5,6 @@ import traceback
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
-from urllib.request import urlopen
 
 import pytest
 
@@ -13,6 +12,7 @@ from laminar import flow
 from laminar.errors import LaminarError
 from laminar.flow import kafka
 from laminar.flow.kafka import clients, topic_source
+from tests.admin.clients import open_as_owner
 from tests.flow.kafka.formats.avro_model import record, register
 from tests.flow.kafka.topics import produce
 from tests.wiring import free_addr
@@ -114,7 +114,7 @@ def test_a_job_writes_no_secret_and_resumes_after_a_rotation(servers, registry, 
 
     def read_pages():
         for path in ("", "metrics", "statistics", "kv"):
-            with urlopen(f"http://{admin}/{path}") as page:
+            with open_as_owner(admin, f"/{path}") as page:
                 exposed.append(page.read().decode())
 
     def interrupt(_):

@@ -1,9 +1,12 @@
 """Whole jobs of several stages, with real workers."""
 
+import logging
 import os
+import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import duckdb
@@ -13,6 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar import flow
+from tests.admin.clients import open_as_owner, open_events, token_in
 from tests.wiring import free_addr
 
 ROWS, GROUP_ROWS = 12_000, 100
@@ -123,6 +127,37 @@ def test_metrics_have_the_lag_and_the_checkpoints_of_a_running_job(tmp_path):
         flow.run(job, workers=1, store=tmp_path / "state", admin=admin, on_progress=start_scrape)
     for name in ("lag_seconds", "checkpoint_duration_seconds", "checkpoint_bytes"):
         assert float(scrapes[0].result()[f"laminar_job_{name}"]) > 0
+
+
+@pytest.mark.slow
+def test_the_dashboard_of_a_job_needs_its_link_and_metrics_show_no_data(tmp_path, capsys, caplog):
+    views = events(tmp_path / "views.parquet", np.random.default_rng(3), 1)
+    job = views.key_by("user").aggregate(n="count").write(flow.parquet(tmp_path / "out"))
+    admin, visits, reported = free_addr(), [], []
+
+    def visit():
+        try:
+            link = re.search(r"dashboard: (\S+)", capsys.readouterr().err)[1]
+            with open_events(link) as overviews, open_as_owner(admin, "/statistics"):
+                assert overviews.readline().startswith(b"data: ")
+            with pytest.raises(HTTPError, match="401") as refused:
+                urlopen(f"http://{admin}/events")
+            with refused.value, urlopen(f"http://{admin}/metrics") as response:
+                return token_in(link), re.findall(r'="(.*?)"', response.read().decode())
+        finally:
+            (tmp_path / "hurry").touch()
+
+    def start_visit(progress):
+        if progress.checkpoint_bytes and not visits:
+            visits.append(thread.submit(visit))
+
+    caplog.set_level(logging.INFO)
+    callbacks = {"on_progress": start_visit, "on_event": reported.append}
+    with ThreadPoolExecutor(1) as thread:
+        flow.run(job, workers=1, store=tmp_path / "state", admin=admin, **callbacks)
+    token, labels = visits[0].result()
+    assert token not in " ".join([*reported, caplog.text])
+    assert not re.search(f"user|views|{tmp_path.name}", " ".join(labels))
 
 
 @pytest.mark.nightly

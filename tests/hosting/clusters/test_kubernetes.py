@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.admin.middleware import OPEN_PATHS
 from laminar.batch.request.sizing import Sizing
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.cli.main import main
@@ -64,6 +65,17 @@ def test_manifests_are_valid(manifest):
     query = ["map", "--input=t=/lake/t", "--by=t=id", "--sql=from t", "--out=/lake/out"]
     check(manifest("--volume=lake:/lake", *query, "--workers=2"))
     check(yaml.safe_load_all(EXAMPLE.read_text()))
+
+
+@missing("kubernetes")
+def test_the_example_probes_an_open_route_and_gives_commands_the_key():
+    import yaml
+
+    *_, nodes = yaml.safe_load_all(EXAMPLE.read_text())
+    (container,) = nodes["spec"]["template"]["spec"]["containers"]
+    assert container["readinessProbe"]["httpGet"]["path"] in OPEN_PATHS
+    keys = container["volumeMounts"][0]["mountPath"] + "/keys"
+    assert {"name": "LAMINAR_KEYS_FILE", "value": keys} in container["env"]
 
 
 @missing("kubernetes")
