@@ -23,8 +23,10 @@ from laminar.net.address import parse_addr
 from laminar.net.stream import receive_exactly
 from laminar.net.tcp import TcpNetwork, TcpStream
 from laminar.security.keyring import key_id
+from laminar.security.user_key import user_keyring
 from laminar.wire import control
-from laminar.wire.frames import PREFACE, FrameDecoder, Kind, encode_frame, encode_preface
+from laminar.wire.frames import PREFACE, FrameDecoder, Kind, encode_frame
+from laminar.wire.handshake_driver import introduce
 from laminar.wire.messages import Hello
 
 TEST_LIMIT_S = 60
@@ -299,12 +301,18 @@ class Raw:
     ):
         """Dial, complete the handshake, and open ``channel`` as number 0."""
         raw = await cls.dial(addr)
-        await raw.send(encode_preface(), hello(node, **how))
-        await raw.frames()
+        await raw.introduce(node, **how)
         if channel is not None:
             await raw.send(opening(channel), encode_frame(Kind.PING, sequence=1))
             await raw.frames()
         return raw
+
+    async def introduce(self, node: str, *, keys=None, cluster="laminar", incarnation=1, round=1):  # noqa: A002
+        """Run the handshake, by default with the user's key."""
+        keys = user_keyring().keys if keys is None else keys
+        _, self._decoder = await introduce(
+            self.stream, Hello(cluster, node, incarnation, round), keys
+        )
 
     async def send(self, *pieces: bytes) -> None:
         await self.stream.send_vectored([b"".join(pieces)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from laminar.config.arguments import checks_arguments
 from laminar.config.checks import (
@@ -23,6 +23,18 @@ from laminar.config.checks import (
 from laminar.errors import ConfigError
 
 NETWORK_MEMORY_BYTES: Final = 192 * MIB
+
+Encryption: TypeAlias = bool | Literal["tls-only"]
+TLS_ONLY: Final = "tls-only"
+"""Encrypt without ``TlsConfig.large_records``."""
+
+ENCRYPTION_REMEDY: Final = "use the same keys, encryption and tls settings on both sides"
+
+
+def check_encryption(encryption: object) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` for another value: None must not turn it off."""
+    if not (isinstance(encryption, bool) or encryption == TLS_ONLY):
+        raise ConfigError(f"encryption must be True or False, or {TLS_ONLY!r}, got {encryption!r}")
 
 
 class _DefaultSeconds(float, Enum):
@@ -85,18 +97,19 @@ class ShuffleConfig:
     """Name of the cluster; a peer of another cluster is refused."""
 
     keys: tuple[bytes, ...] = field(default=(), repr=False)
-    """Shared authentication keys, each 16 to 64 random bytes (``secrets.token_bytes(32)``).
+    """Shared keys that authenticate and encrypt, each 16 to 64 bytes (``secrets.token_bytes(32)``).
 
-    Both ends of a connection must have a key in common; the first is preferred. Keys do not encrypt
-    data: use ``tls`` for that. To rotate keys at runtime, pass a ``keyring`` to senders and
-    receivers instead.
+    Both ends of a connection must have a key in common. Without ``keys`` or ``tls``, a private key
+    of the user admits that user's processes, on loopback only. To rotate keys at runtime, pass a
+    ``keyring`` to senders and receivers instead.
     """
 
     tls: TlsConfig | None = None
-    """Encrypt and authenticate every connection with mutual TLS."""
+    """Use your own certificates for mutual TLS. Unlike keys, they identify single nodes."""
 
     allow_unauthenticated: bool = False
-    """Allow listening beyond loopback without ``keys`` or ``tls``. Anyone can then connect."""
+    """Without ``keys`` or ``tls``, use no key at all, on any address. Anyone can then connect. All
+    nodes must set it."""
 
     window_bytes: int = _Default.WINDOW_BYTES
     """Flow-control window: maximum data per channel that is sent but not yet consumed.
@@ -132,7 +145,7 @@ class ShuffleConfig:
     """Validation of received batches: all values (``full``) or only the ``layout``.
 
     Forged offsets can crash pyarrow. Full validation costs an extra pass over the data, so it is
-    the default only without ``keys`` and ``tls``.
+    the default only for the peers that ``allow_unauthenticated`` admits.
     """
 
     peers_max: int = 1024
@@ -177,8 +190,8 @@ class ShuffleConfig:
     and removed keys go out of use. No data is lost."""
 
     connection_bytes_max: int = 256 * GIB
-    """Bytes sent after which a connection is replaced. An AES-GCM key is limited to 2**24.5 records
-    of up to 16 KiB (RFC 8446, 5.5)."""
+    """Bytes sent after which any encrypted connection is replaced. An AES-GCM key is limited to
+    2**24.5 records of up to 16 KiB (RFC 8446, 5.5)."""
 
     close_timeout_s: float = _DefaultSeconds.CLOSE_TIMEOUT_S
     """Graceful close timeout for an unreachable peer. A busy peer gets ``busy_timeout_s``. Unless
@@ -208,6 +221,10 @@ class ShuffleConfig:
     """Lower ``sys.setswitchinterval`` while another thread keeps a transfer waiting for the GIL,
     and restore it afterwards. An interval that the program has set is never changed."""
 
+    encryption: Encryption = True
+    """Whether configured keys also encrypt connections; it must match on all nodes. ``False`` sends
+    rows in clear text, and ``"tls-only"`` uses no large records. It has no effect with ``tls``."""
+
     def __post_init__(self) -> None:
         if not 1 <= len(self.cluster) <= 128:
             raise ConfigError(f"cluster must have 1 to 128 characters, got {len(self.cluster)}")
@@ -228,11 +245,12 @@ class ShuffleConfig:
         if self.validate not in (None, "full", "layout"):
             raise ConfigError(f"validate must be None, 'full' or 'layout', got {self.validate!r}")
         check_keys(self.keys)
+        check_encryption(self.encryption)
 
     @property
     def authenticated(self) -> bool:
         """Whether these settings require authentication, even without a keyring."""
-        return bool(self.keys) or self.tls is not None
+        return bool(self.keys) or self.tls is not None or not self.allow_unauthenticated
 
     @property
     def network_budget_bytes(self) -> int | None:

@@ -6,7 +6,7 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Protocol, TypeAlias
 
 from laminar.config import TlsConfig
 from laminar.errors import ConfigError
@@ -15,17 +15,18 @@ from laminar.support.reloading import Reloadable, ReloadStatistics
 LARGE_RECORDS: Final = "laminar-records/1"
 """The ALPN name of :mod:`laminar.net.records`. The TLS handshake authenticates the choice."""
 
+Sides: TypeAlias = tuple[ssl.SSLContext, ssl.SSLContext]
+"""The contexts of the client and of the server."""
 
-class MemoryTlsConfig(TlsConfig):
-    """Has the PEM text itself instead of paths, so that its key is never stored."""
 
-    __slots__ = ()
+class ContextSource(Protocol):
+    """Gives the TLS context of each connection."""
 
-    def __post_init__(self) -> None:
-        """The text is no path to make absolute."""
+    names_nodes: bool
+    """Whether a certificate identifies one node. If not, it proves that the peer has a key."""
 
-    def __repr__(self) -> str:
-        return "MemoryTlsConfig()"
+    def context(self, *, server_side: bool) -> ssl.SSLContext:
+        """The context for the next connection."""
 
 
 class Certificates:
@@ -34,9 +35,10 @@ class Certificates:
     Raises :class:`~laminar.errors.ConfigError` when the initial load fails.
     """
 
+    names_nodes = True
+
     def __init__(self, config: TlsConfig) -> None:
-        is_in_memory = isinstance(config, MemoryTlsConfig)
-        files = () if is_in_memory else (config.certificate, config.key, config.ca)
+        files = config.certificate, config.key, config.ca
         self._contexts = Reloadable(files, lambda: _contexts(config))
 
     def context(self, *, server_side: bool) -> ssl.SSLContext:
@@ -73,21 +75,32 @@ def trusting(
     return context
 
 
-def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Create the client and server contexts."""
+def contexts_in_memory(certificate: str, key: str, ca: str, *, large_records: bool) -> Sides:
+    """The contexts for PEM text, so that the key is never stored."""
+    sides = _mutual_contexts(large_records=large_records)
+    for context in sides:
+        with _pipe(certificate) as certificate_path, _pipe(key) as key_path:
+            context.load_cert_chain(certificate_path, key_path)
+        context.load_verify_locations(cadata=ca)
+    return sides
+
+
+def _mutual_contexts(*, large_records: bool) -> Sides:
     sides = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     for context in sides:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # nodes move between hosts: see certified()
         context.verify_mode = ssl.CERT_REQUIRED
         context.options |= ssl.OP_NO_TICKET
-        if config.large_records:
+        if large_records:
             context.set_alpn_protocols([LARGE_RECORDS])
-        if isinstance(config, MemoryTlsConfig):
-            with _pipe(config.certificate) as certificate, _pipe(config.key) as key:
-                context.load_cert_chain(certificate, key)
-            context.load_verify_locations(cadata=config.ca)
-            continue
+    sides[1].num_tickets = 0
+    return sides
+
+
+def _contexts(config: TlsConfig) -> Sides:
+    sides = _mutual_contexts(large_records=config.large_records)
+    for context in sides:
         try:
             context.load_cert_chain(config.certificate, config.key, password=_refuse_encrypted)
         except OSError as error:  # includes ssl.SSLError
@@ -102,7 +115,6 @@ def _contexts(config: TlsConfig) -> tuple[ssl.SSLContext, ssl.SSLContext]:
                 f"TlsConfig: the CA certificates in {config.ca} cannot be used "
                 f"({reason_of(error)}); expected a PEM file with at least one certificate"
             ) from error
-    sides[1].num_tickets = 0
     return sides
 
 

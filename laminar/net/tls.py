@@ -16,13 +16,14 @@ import ssl
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, cast
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import anyio
 
-from laminar.config import TlsConfig
+from laminar.config.shuffle import ENCRYPTION_REMEDY
 from laminar.errors import StreamBrokenError, StreamClosedError, StreamError, StreamUntrustedError
-from laminar.net.certificates import LARGE_RECORDS, Certificates, reason_of
+from laminar.net.certificates import LARGE_RECORDS, ContextSource, reason_of
 from laminar.net.stream import (
     ByteStream,
     Listener,
@@ -34,7 +35,6 @@ from laminar.net.stream import (
     stalled_at,
 )
 from laminar.net.tasks import closed_on_error
-from laminar.support.reloading import ReloadStatistics
 
 if TYPE_CHECKING:  # cryptography is slow to import, and only TLS needs it
     from laminar.net.records import RecordDecryptor, RecordEncryptor
@@ -46,6 +46,16 @@ RECORD_BYTES: Final = 16 * 1024
 """Maximum payload of a TLS record; smaller buffers are coalesced up to this size."""
 
 
+class TlsSettings(NamedTuple):
+    """What the streams of a :class:`TlsNetwork` have in common."""
+
+    contexts: ContextSource
+    bytes_max: float = inf
+    """After sending so much, a stream ends. The one that replaces it has new keys."""
+    refusal: bytes = b""
+    """Sent instead of an alert to a client that does not speak TLS, and could not read one."""
+
+
 class TlsStream:
     """A :class:`~laminar.net.stream.ByteStream` inside another one.
 
@@ -54,13 +64,16 @@ class TlsStream:
     partial record. Receiving never sends: TLS control messages go out with the next send.
     """
 
-    def __init__(self, inner: ByteStream, context: ssl.SSLContext, *, server_side: bool) -> None:
+    def __init__(self, inner: ByteStream, settings: TlsSettings, *, server_side: bool) -> None:
+        self.names_node = settings.contexts.names_nodes
+        """Whether the peer's certificate identifies it."""
         self.remote_addr = remote_addr(inner)
         self.on_read: ReadObserver | None = None
         """Gets the reads of large records; see :func:`observe_reads`."""
         self._inner = inner
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
+        context = settings.contexts.context(server_side=server_side)
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
         self._received: memoryview | None = None
         self._decrypted = bytearray()
@@ -71,6 +84,9 @@ class TlsStream:
         """Set once the peer's key has arrived."""
         self._lock = anyio.Lock()
         """Guards the handshake, which both the sending and the receiving task may start."""
+        self._bytes_left = settings.bytes_max
+        self._is_used_up = False
+        self._refusal = settings.refusal if server_side else b""
         self._open = False
         self._ended = False
         self._closed = False
@@ -105,8 +121,11 @@ class TlsStream:
                 await self._feed()
             except ssl.SSLError as error:
                 with suppress(StreamError):  # the peer has already disconnected
-                    await self._flush()  # the alert
-                raise _untrusted(error) from error
+                    if self._refusal and error.reason == "WRONG_VERSION_NUMBER":
+                        await self._inner.send_vectored([self._refusal])
+                    else:
+                        await self._flush()  # the alert
+                raise _untrusted(error, names_node=self.names_node) from error
 
     def _write_key(self) -> None:
         from laminar.net.records import KEY_BYTES, RecordEncryptor
@@ -129,6 +148,14 @@ class TlsStream:
 
     async def send_vectored(self, buffers: Sequence[SendBuffer]) -> None:
         await self.handshake()
+        if self._is_used_up:
+            raise StreamBrokenError("the connection reached the byte limit of its cipher's key")
+        await self._send_encrypted(buffers)
+        if self._bytes_left < 0:
+            await self.send_eof()  # unlike closing, it lets the peer read all that was sent
+            self._is_used_up = True
+
+    async def _send_encrypted(self, buffers: Sequence[SendBuffer]) -> None:
         if self._encryptor is not None:
             await self._send_records(self._encryptor.encrypt(buffers))
             return
@@ -147,6 +174,7 @@ class TlsStream:
     async def _send_records(self, chunks: Iterable[SendBuffer]) -> None:
         try:
             for chunk in chunks:
+                self._bytes_left -= len(chunk) if self._open else 0
                 await self._inner.send_vectored([chunk])
         except BaseException:
             self.close()  # part of a record may be sent
@@ -218,6 +246,8 @@ class TlsStream:
 
     async def send_eof(self) -> None:
         await self.handshake()
+        if self._is_used_up:
+            return
         if self._encryptor is not None:
             await self._send_records([self._encryptor.end()])
             await self._inner.send_eof()
@@ -262,14 +292,14 @@ class TlsStream:
 
 
 async def certified(stream: ByteStream) -> frozenset[str] | None:
-    """The URIs in the peer's certificate; ``None`` if ``stream`` does not use TLS.
+    """The URIs in the peer's certificate; ``None`` without a certificate that names a node.
 
     Performs the handshake if necessary; see :meth:`TlsStream.handshake`.
     """
     if not isinstance(stream, TlsStream):
         return None
     await stream.handshake()
-    return stream.uris
+    return stream.uris if stream.names_node else None
 
 
 def observe_reads(stream: ByteStream, observer: ReadObserver) -> bool:
@@ -290,42 +320,35 @@ class TlsListener:
     connecting, so that the caller can distinguish an unresponsive peer from an absent one.
     """
 
-    def __init__(self, inner: Listener, certificates: Certificates) -> None:
+    def __init__(self, inner: Listener, settings: TlsSettings) -> None:
         self.local_addr = inner.local_addr
         self._inner = inner
-        self._certificates = certificates
+        self._settings = settings
 
     async def accept(self) -> TlsStream:
         stream = await self._inner.accept()
-        return TlsStream(stream, self._certificates.context(server_side=True), server_side=True)
+        return TlsStream(stream, self._settings, server_side=True)
 
     def close(self) -> None:
         self._inner.close()
 
 
 class TlsNetwork:
-    """A :class:`~laminar.net.stream.Network` that encrypts the streams of another one.
+    """A :class:`~laminar.net.stream.Network` that encrypts the streams of another one."""
 
-    Raises :class:`~laminar.errors.ConfigError` when the files cannot be used.
-    """
-
-    def __init__(self, inner: Network, config: TlsConfig) -> None:
+    def __init__(self, inner: Network, settings: TlsSettings) -> None:
         self._inner = inner
-        self._certificates = Certificates(config)
+        self._settings = settings
         import_module("laminar.net.records")  # now, because a handshake has a time limit
 
     async def connect(self, addr: str) -> TlsStream:
         """Connect to ``addr`` on the underlying network."""
         inner = await self._inner.connect(addr)
-        return TlsStream(inner, self._certificates.context(server_side=False), server_side=False)
+        return TlsStream(inner, self._settings, server_side=False)
 
     async def listen(self, addr: str) -> TlsListener:
         """Listen at ``addr`` on the underlying network."""
-        return TlsListener(await self._inner.listen(addr), self._certificates)
-
-    def statistics(self) -> ReloadStatistics:
-        """A snapshot of the certificate files."""
-        return self._certificates.statistics()
+        return TlsListener(await self._inner.listen(addr), self._settings)
 
 
 def _pieces(buffers: Sequence[SendBuffer]) -> Iterator[memoryview]:
@@ -346,9 +369,13 @@ def _pieces(buffers: Sequence[SendBuffer]) -> Iterator[memoryview]:
         yield join_buffers(run)
 
 
-def _untrusted(error: ssl.SSLError) -> StreamUntrustedError:
+def _untrusted(error: ssl.SSLError, *, names_node: bool) -> StreamUntrustedError:
     """Translate a handshake failure into an error with advice."""
     reason = reason_of(error)
+    if not names_node and ("CERTIFICATE" in reason or "UNKNOWN_CA" in reason):
+        return StreamUntrustedError(
+            "key", "the peer has no matching key: configure a common key on both sides"
+        )
     if isinstance(error, ssl.SSLCertVerificationError):
         return StreamUntrustedError(
             "certificate",
@@ -359,9 +386,7 @@ def _untrusted(error: ssl.SSLError) -> StreamUntrustedError:
             "certificate",
             f"{reason}: each side must present a certificate that the other's TlsConfig.ca trusts",
         )
-    return StreamUntrustedError(
-        "tls", f"TLS 1.3 handshake failed ({reason}): set ShuffleConfig.tls on both sides"
-    )
+    return StreamUntrustedError("tls", f"TLS 1.3 handshake failed ({reason}): {ENCRYPTION_REMEDY}")
 
 
 def _broken(error: ssl.SSLError) -> StreamBrokenError:

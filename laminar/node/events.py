@@ -26,8 +26,8 @@ DATAGRAMS: Final[Mapping[str, str]] = {
     "cluster": (
         "from another cluster: the sender has this node as a seed, but a different --cluster"
     ),
-    "unsealed": "without a key, but this node requires one: their sender needs --keys",
-    "key": "encrypted with an unknown key: all nodes need the same --keys",
+    "unsealed": "without a key, but this node requires one: give all nodes the same --keys",
+    "key": "encrypted with an unknown key: all nodes need the same --keys, or the same user",
     "version": "with an incompatible gossip version: run the same Laminar version on all nodes",
     "forged": "that failed authentication (corrupt or forged)",
     "malformed": "that are not Laminar gossip",
@@ -39,10 +39,10 @@ DATAGRAMS: Final[Mapping[str, str]] = {
 
 CONNECTIONS: Final[Mapping[str, str]] = {
     "cluster": "from another cluster: the peer has a different --cluster",
-    "key": "without a matching key: all nodes need the same --keys",
+    "key": "without a matching key: all nodes need the same --keys, or the same user",
     "certificate": "whose certificate is not trusted, or names another node",
-    "tls": "with TLS on one side only, or with incompatible TLS settings",
-    "magic": "from a client that is not Laminar",
+    "tls": "with encryption on one side only: all nodes need the same --keys and encryption",
+    "magic": "from a client that is not Laminar, or that encrypts while this node does not",
     "version": "with an incompatible protocol version: run the same Laminar version on all nodes",
     "release": f"from a node of Laminar 0.3.0 or older: {TOO_OLD_ADVICE}",
     "identity": "using this node's own id",

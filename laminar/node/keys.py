@@ -9,10 +9,13 @@ import anyio
 
 from laminar.cluster.kv import ClusterKv
 from laminar.errors import LaminarError, NodeIdTakenError
+from laminar.net.stream import Network
 from laminar.node.config import NodeConfig
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring
+from laminar.security.user_key import UserKeyring
 from laminar.support.reloading import Reloadable, ReloadStatistics
+from laminar.wire.credentials import keyring_of
 
 KEYS_KEY: Final = "node:keys"
 """The KV key that holds a node's key ids, primary key first."""
@@ -25,16 +28,15 @@ logger: Final = logging.getLogger(__name__)
 class NodeKeys:
     """The keyring shared by gossip and data, so that a key is replaced for both at once."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, network: Network | None = None) -> None:
         """Raises :class:`~laminar.errors.ConfigError` if the file is not a valid keyring."""
         self._file: Reloadable[Keyring] | None = None
-        self.ring: Keyring | None = None
-        """``None`` if no keys are configured."""
+        from_file = None
         if (path := config.keys_file) is not None:
             self._file = Reloadable([path], lambda: keyring_file.load(path))
-            self.ring = Keyring(self._file.value.keys)
-        elif config.shuffle.keys:
-            self.ring = Keyring(config.shuffle.keys)
+            from_file = Keyring(self._file.value.keys)
+        self.ring = keyring_of(config.shuffle, from_file, network)
+        """``None`` with certificates alone, and with ``allow_unauthenticated``."""
 
     def statistics(self) -> ReloadStatistics | None:
         """The reload counters of the key file, if there is one."""
@@ -42,7 +44,7 @@ class NodeKeys:
 
     async def follow(self, kv: ClusterKv) -> None:
         """Reload the file when it changes and publish the key ids in ``kv``, until cancelled."""
-        if self.ring is None:
+        if self.ring is None or isinstance(self.ring, UserKeyring):
             return
         published = last_error = ""
         while True:

@@ -20,13 +20,12 @@ from laminar.model import NodeId
 from laminar.net.address import ip_version, is_unspecified
 from laminar.net.interfaces import resolves_to_loopback, source_host
 from laminar.net.link_failure import LinkEnds, Symptom
-from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.event_logger import log
 from laminar.node.events import REPEAT_S, Event
 from laminar.security.keyring import Keyring
+from laminar.wire.credentials import Credentials
 from laminar.wire.probe import Prober
 
 if TYPE_CHECKING:
@@ -174,9 +173,10 @@ class LinkMonitor:
 
     async def _connect(self, addr: str) -> NodeId:
         shuffle = self._config.shuffle
-        tcp = TcpNetwork() if shuffle.tls is None else TlsNetwork(TcpNetwork(), shuffle.tls)
-        keys = () if self._keyring is None else self._keyring.keys
-        prober = Prober(NodeId(self._config.node), shuffle.cluster, keys, tcp, self._interval_s / 2)
+        credentials = Credentials(shuffle, self._keyring)
+        prober = Prober(
+            NodeId(self._config.node), shuffle.cluster, credentials, self._interval_s / 2
+        )
         return (await prober.probe(addr))[0]
 
     async def _ping(self, addr: str, *, full_size: bool = True) -> NodeId | None:
@@ -184,7 +184,8 @@ class LinkMonitor:
         from laminar.cluster.gossip.ping import ping
 
         config, udp = self._config, UdpNetwork()
-        settings = config.shuffle.cluster, self._keyring, config.datagrams, udp
+        keyring = None if self._agent is None else self._agent.keyring
+        settings = config.shuffle.cluster, keyring, config.datagrams, udp
         found: list[NodeId] = []
 
         async def probe_target(target: str) -> None:

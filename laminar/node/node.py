@@ -34,7 +34,7 @@ from laminar.node.incarnation_file import IncarnationFile
 from laminar.node.keys import NodeKeys
 from laminar.node.link_monitor import LinkMonitor
 from laminar.node.membership.dead_members import DeadMembers
-from laminar.node.membership.discovery import check_exposure, fixed_kv, join_gossip
+from laminar.node.membership.discovery import fixed_kv, join_gossip
 from laminar.node.membership.interface import Membership
 from laminar.node.membership.kv_membership import KvMembership
 from laminar.node.membership.peer_tracker import PeerTracker
@@ -97,7 +97,7 @@ class Node(DataPlane):
         self._state_file = (
             IncarnationFile(config.state_file) if config.state_file is not None else None
         )
-        self._keys = NodeKeys(config)
+        self._keys = NodeKeys(config, network)
         self._membership: Membership | None = None
         self._agent: GossipAgent | None = None
         self._etcd: EtcdKv | None = None
@@ -120,7 +120,7 @@ class Node(DataPlane):
         """Bind, join, and publish the address.
 
         Raises :class:`~laminar.errors.StreamBrokenError` if the address cannot be bound, and
-        :class:`~laminar.errors.ConfigError` for a non-loopback address without authentication.
+        :class:`~laminar.errors.ConfigError` for a non-loopback address without configured keys.
         """
         if self._membership is not None:
             raise ClosedError("a Node can be entered only once")
@@ -220,7 +220,6 @@ class Node(DataPlane):
 
             kv = self._etcd = await enter(EtcdKv(self.id, config.etcd))
         elif kv is None:
-            check_exposure(config, ring)
             network, self._agent = await join_gossip(
                 config, ring, incarnation, network, self._datagram_network, self._stack
             )

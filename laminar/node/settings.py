@@ -160,6 +160,8 @@ def _split(text: str, kind: Any) -> object:
     parts = [part.strip() for part in text.split(",") if part.strip()]
     if origin is tuple:
         return parts
+    if bool in get_args(kind):  # beside text, which msgspec would prefer
+        return {"true": True, "false": False}.get(text.lower(), text)
     if origin is Mapping:
         return dict(part.partition("=")[::2] for part in parts)
     return text

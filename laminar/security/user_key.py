@@ -10,6 +10,7 @@ import os
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Final
 
@@ -18,16 +19,41 @@ from laminar.security import keyring_file
 from laminar.security.keyring import Keyring
 
 FILE_NAME: Final = "keys"
+TEMPORARY: Final = "/tmp"
+
+SIMULATED_KEY: Final[ContextVar[bytes | None]] = ContextVar("simulated_key", default=None)
+"""Set within a simulation, whose scenario may have wrapped the simulated network."""
 
 
 class UserKeyring(Keyring):
     """Stands in for configured keys. It is valid on loopback only, and encrypts no connection."""
 
 
+def default_keyring(network: object) -> UserKeyring:
+    """The key for ``network``. A simulated one has its own, so that a simulation opens no file."""
+    key: bytes | None = SIMULATED_KEY.get() or getattr(network, "user_key", None)
+    return user_keyring() if key is None else UserKeyring([key])
+
+
+def gossip_keyring(
+    keyring: Keyring | None, network: object, *, allow_unauthenticated: bool
+) -> Keyring | None:
+    """The keys of gossip, which certificates do not cover."""
+    return keyring or (None if allow_unauthenticated else default_keyring(network))
+
+
+def loopback_only(addr: str, node: str, remedy: str) -> ConfigError:
+    """The error for a listener that other machines can reach, and that has only the user's key."""
+    return ConfigError(
+        f"{addr} allows other machines to connect to {node}, but the key of this user is valid on "
+        f"loopback only: {remedy}, or set allow_unauthenticated on all nodes of a trusted network"
+    )
+
+
 def user_keyring() -> UserKeyring:
     """Read the user's key, and create it on first use.
 
-    Raises :class:`~laminar.errors.ConfigError` if it has no private place, or is damaged or exposed.
+    Raises :class:`~laminar.errors.ConfigError` if it has no private place or is unusable.
     """
     causes = []
     for folder in _folders():
@@ -49,7 +75,7 @@ def _folders() -> Iterator[Path]:
     with suppress(OSError):  # as in a container whose user has no home
         if home.is_absolute() and home.stat().st_uid == os.geteuid():
             yield home / ".laminar"
-    for temporary in dict.fromkeys(["/tmp", os.environ.get("TMPDIR") or "/tmp"]):
+    for temporary in dict.fromkeys([TEMPORARY, os.environ.get("TMPDIR") or TEMPORARY]):
         yield Path(temporary, f"laminar-{os.geteuid()}")
 
 

@@ -35,8 +35,6 @@ from laminar.model import CheckpointBarrier, Incarnation, NodeId, node_id
 from laminar.net.address import parse_addr
 from laminar.net.stream import Network
 from laminar.net.tasks import leave
-from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork
 from laminar.security.keyring import Keyring
 from laminar.shuffle.fan_out import collect, raise_failures
 from laminar.shuffle.outbound.broadcast import Sendable, check_message
@@ -52,7 +50,7 @@ from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.gil import GIL_MONITOR
 from laminar.support.time_slice import TimeSlice
-from laminar.wire.authentication import keyring_of
+from laminar.wire.credentials import Credentials
 from laminar.wire.messages import DEFAULT_CHANNEL, Barrier, Data
 
 _log = logging.getLogger(__name__)
@@ -92,12 +90,8 @@ class ShuffleSender(AsyncOnly):
     ) -> None:
         self.local_id = node_id(local_id)
         self.config = config or ShuffleConfig()
-        self._keyring = keyring_of(self.config, keyring)
+        self._credentials = Credentials(self.config, keyring, network)
         self._kv = kv
-        self._network: Network = network or TcpNetwork()
-        self._tls: TlsNetwork | None = None
-        if self.config.tls is not None:
-            self._network = self._tls = TlsNetwork(self._network, self.config.tls)
         self._rng = rng or secrets.SystemRandom()
         self.incarnation = Incarnation(time.time_ns() if incarnation is None else incarnation)
         """This process's incarnation, which new sessions use. It may be increased: a receiver
@@ -370,7 +364,7 @@ class ShuffleSender(AsyncOnly):
         now, budget = anyio.current_time(), self._budget
         return SenderStatistics(
             peers={link.session.peer: statistics_of(link, now) for link in self._links.values()},
-            certificates=self._tls.statistics() if self._tls else None,
+            certificates=self._credentials.statistics(),
             memory_bytes=budget.used_bytes + budget.collected_bytes + budget.parent_bytes,
         )
 
@@ -389,14 +383,15 @@ class ShuffleSender(AsyncOnly):
 
     def _start_link(self, peer: NodeId) -> Link:
         tasks = self._check_open()
+        keyring = self._credentials.keyring
         session = OutboundSession(
-            self.local_id, peer, self.incarnation, self.config, self._keyring, self._budget
+            self.local_id, peer, self.incarnation, self.config, keyring, self._budget
         )
         link = Link(
             self.local_id,
             session,
             self.config,
-            self._network,
+            self._credentials.network,
             partial(self._resolve, peer),
             self._rng,
             lambda state, why: self._peer_states.note(peer, state, why, session.peer_incarnation),

@@ -17,6 +17,7 @@ from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr
 from laminar.support.watching import Wakeup
 from laminar.testing.datagrams import DatagramWeather
+from laminar.testing.network import USER_KEY
 
 RECEIVE_BUFFER_DATAGRAMS = 1024
 """Capacity of a socket's receive buffer; further datagrams are dropped, as in the kernel."""
@@ -74,6 +75,8 @@ class SimulatedDatagramSocket:
 
 class SimulatedDatagrams:
     """A :class:`~laminar.net.datagram.DatagramNetwork` with fault injection."""
+
+    user_key = USER_KEY
 
     def __init__(self, weather: DatagramWeather) -> None:
         self.weather = weather

@@ -32,6 +32,9 @@ from laminar.testing.trace import Trace, TraceValue
 FIRST_PORT = 40000
 """The first ephemeral port."""
 
+USER_KEY = b"the user of all simulated hosts"
+"""Stands in for the key file of the user."""
+
 
 class SimulatedNetwork:
     """Simulated hosts and the paths between them, with fault injection.
@@ -246,6 +249,8 @@ class SimulatedHost:
 
     Created by :meth:`SimulatedNetwork.host`.
     """
+
+    user_key = USER_KEY
 
     def __init__(self, network: SimulatedNetwork, name: str) -> None:
         self.network = network

@@ -28,9 +28,10 @@ from typing import Any, Generic, TypeVar
 import anyio
 
 from laminar.errors import ConfigError
+from laminar.security.user_key import SIMULATED_KEY
 from laminar.support.extras import missing_extra
 from laminar.testing.faults import NO_FAULTS, FaultCounts, Faults
-from laminar.testing.network import SimulatedNetwork
+from laminar.testing.network import USER_KEY, SimulatedNetwork
 from laminar.testing.trace import Trace
 
 Result = TypeVar("Result")
@@ -98,6 +99,7 @@ def simulate(
     simulation: list[Simulation] = []
 
     async def run() -> Outcome[Result]:
+        SIMULATED_KEY.set(USER_KEY)
         simulation.append(Simulation(seed, faults))
         with anyio.CancelScope(deadline=limit_s) as scope:
             turns.scope = scope

@@ -21,7 +21,6 @@ from anyio.abc import TaskGroup
 from laminar.config import ShuffleConfig
 from laminar.errors import (
     ClosedError,
-    ConfigError,
     ProtocolError,
     StreamClosedError,
     StreamError,
@@ -32,13 +31,13 @@ from laminar.net.address import listen_addrs, reaches_beyond_loopback
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, Listener, Network, remote_host, stalled_at
 from laminar.net.tasks import closed_on_error, leave
-from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork, certified
+from laminar.net.tls import certified
 from laminar.security.keyring import Keyring
+from laminar.security.user_key import loopback_only
 from laminar.support.reloading import ReloadStatistics
 from laminar.wire.admission import Admission
-from laminar.wire.authentication import keyring_of
 from laminar.wire.close_frame import close_frame, send_close_frame
+from laminar.wire.credentials import Credentials
 from laminar.wire.frames import FrameDecoder
 from laminar.wire.handshake import ServerHandshake
 from laminar.wire.handshake_driver import receive_hello
@@ -80,7 +79,7 @@ class Acceptor:
 
     Set :attr:`handlers` before starting. Entering raises :class:`~laminar.errors.StreamBrokenError`
     if the address cannot be bound, and :class:`~laminar.errors.ConfigError` if other machines could
-    connect without authentication.
+    connect, and there is only the user's key.
     """
 
     def __init__(
@@ -104,19 +103,17 @@ class Acceptor:
         self._local = local
         self._addr = addr
         self._config = config
-        self._keyring = keyring_of(config, keyring)
-        self._network: Network = network or TcpNetwork()
-        self._tls: TlsNetwork | None = None
-        if config.tls is not None:
-            self._network = self._tls = TlsNetwork(self._network, config.tls)
+        self._credentials = Credentials(config, keyring, network)
         self._rng = rng or secrets.SystemRandom()
         self._listener: Listener | None = None
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        listener = await self._network.listen(self._addr)
+        listener = await self._credentials.network.listen(self._addr)
         with closed_on_error(listener):
-            self._check_exposure(listener.local_addr)
+            if self._credentials.is_local and reaches_beyond_loopback(listener.local_addr):
+                remedy = "set ShuffleConfig.keys or tls"
+                raise loopback_only(self._addr, self._local, remedy)
             tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._listener = listener
         self._tasks = tasks
@@ -148,23 +145,8 @@ class Acceptor:
 
     @property
     def certificates(self) -> ReloadStatistics | None:
-        """Reload counters of this node's certificate files; ``None`` without TLS."""
-        return self._tls.statistics() if self._tls else None
-
-    def _check_exposure(self, addr: str) -> None:
-        """Reject an unauthenticated non-loopback address unless it is explicitly allowed."""
-        config = self._config
-        requires_proof = self._keyring is not None or config.authenticated
-        if (
-            not requires_proof
-            and not config.allow_unauthenticated
-            and reaches_beyond_loopback(addr)
-        ):
-            raise ConfigError(
-                f"{self._addr} allows other machines to connect to {self._local} without "
-                "authentication: share a keyring, set ShuffleConfig.keys or tls, or set "
-                "allow_unauthenticated=True on a trusted network"
-            )
+        """Reload counters of this node's certificate files; ``None`` without any."""
+        return self._credentials.statistics()
 
     async def _accept_loop(self, listener: Listener, tasks: TaskGroup) -> None:
         admission = Admission(self._config, anyio.current_time())
@@ -197,9 +179,8 @@ class Acceptor:
 
     async def _greet(self, stream: ByteStream, admission: Admission) -> bool:
         """Run the handshake and return whether a handler took the connection; count rejections."""
-        keys = () if self._keyring is None else self._keyring.keys
         nonce = self._rng.randbytes(NONCE_BYTES)
-        greeting = ServerHandshake(self._local, self._config, keys, nonce)
+        greeting = ServerHandshake(self._local, self._config, self._credentials.keys, nonce)
         try:
             with anyio.fail_after(self._config.handshake_timeout_s):
                 greeting.certified = await certified(stream)

@@ -19,22 +19,16 @@ from __future__ import annotations
 import hmac
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
-from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, ProtocolError
 from laminar.model import NodeId
-from laminar.security.keyring import Keyring, key_id
+from laminar.security.keyring import key_id
 from laminar.wire.messages import NONCE_BYTES, Challenge, Hello, Proof
 
 Role: TypeAlias = Literal["sender", "receiver"]
 
-
-def keyring_of(config: ShuffleConfig, keyring: Keyring | None) -> Keyring | None:
-    """The keys of a sender or receiver: the ring it shares with others, or one of its own."""
-    if keyring is None and config.keys:
-        return Keyring(config.keys)
-    return keyring
+NO_KEY_REMEDY: Final = "configure a common key, or set allow_unauthenticated on both sides"
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,11 +140,8 @@ class Challenger:
 def refusal(hello: Hello) -> str:
     """Why a receiver with keys refuses ``hello``."""
     if hello.key_ids:
-        return f"{hello.node} offers no matching key; configure a common key on both sides"
-    return (
-        f"{hello.node} offers no key, but this node requires one: set ShuffleConfig.keys or share "
-        "a keyring"
-    )
+        return f"{hello.node} offers no matching key: configure a common key, or run as one user"
+    return f"{hello.node} offers no key, but this node requires one: {NO_KEY_REMEDY}"
 
 
 def _check(nonce: bytes) -> None:

@@ -20,10 +20,10 @@ from laminar.model import Incarnation, NodeId, node_uri
 from laminar.net.interfaces import source_host
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, Network, stalled_at
-from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork, certified
+from laminar.net.tls import certified
 from laminar.security.keyring import Keyring
 from laminar.wire import control
+from laminar.wire.credentials import Credentials
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.frames import Frame, FrameDecoder, Kind
 from laminar.wire.handshake_driver import introduce
@@ -89,14 +89,11 @@ class Dialler:
         keyring: Keyring | None,
         network: Network | None,
     ) -> None:
-        """Raises :class:`~laminar.errors.ConfigError` if the TLS files cannot be loaded."""
+        """Raises :class:`~laminar.errors.ConfigError` if the credentials cannot be loaded."""
         self._local = local
         self._incarnation = incarnation
         self._config = config
-        self._keyring = keyring
-        self._network: Network = network or TcpNetwork()
-        if config.tls is not None:
-            self._network = TlsNetwork(self._network, config.tls)
+        self._credentials = Credentials(config, keyring, network)
 
     async def dial(self, peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
         """Make one attempt, limited by ``budget``, to connect to ``peer`` at ``addr``.
@@ -105,7 +102,7 @@ class Dialler:
         """
         try:
             with attempt(budget):
-                stream = await self._network.connect(addr)
+                stream = await self._credentials.network.connect(addr)
                 with handshaking(stream, budget):
                     return await self._greet(stream, peer, purpose)
         except (StreamError, TimeoutError) as error:
@@ -121,8 +118,7 @@ class Dialler:
         if uris is not None and node_uri(config.cluster, peer) not in uris:
             raise ProtocolError("certificate", f"the certificate does not identify {peer}")
         hello = Hello(config.cluster, self._local, self._incarnation, round=1, purpose=purpose)
-        keys = () if self._keyring is None else self._keyring.keys
-        (frame, *more), decoder = await introduce(stream, hello, keys)
+        (frame, *more), decoder = await introduce(stream, hello, self._credentials.keys)
         if frame.kind == Kind.CLOSE:
             reason = control.decode_close(frame.body_bytes()).reason
             raise HandshakeRefusedError(f"peer {peer} refused the connection: {reason}")

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 
+from laminar.config.shuffle import ENCRYPTION_REMEDY
 from laminar.errors import ProtocolError
 
 PREFACE = struct.Struct("<4sHH")
@@ -134,7 +135,7 @@ def negotiate(preface: bytes) -> int:
     """
     magic, low, high = PREFACE.unpack(preface)
     if magic != MAGIC:
-        hint = " (TLS: set ShuffleConfig.tls on both sides)" if preface[:2] in _TLS else ""
+        hint = f" (TLS: {ENCRYPTION_REMEDY})" if preface[:2] in _TLS else ""
         raise ProtocolError("magic", f"not a Laminar peer: it began with {preface[:4]!r}{hint}")
     if low <= high < VERSION_MIN:
         raise ProtocolError(

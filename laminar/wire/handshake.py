@@ -14,7 +14,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError
 from laminar.model import NodeId, node_uri
 from laminar.wire import control
-from laminar.wire.authentication import Challenger, Prover
+from laminar.wire.authentication import NO_KEY_REMEDY, Challenger, Prover
 from laminar.wire.frames import KIND_NAMES, Frame, Kind, encode_frame, encode_preface, negotiate
 from laminar.wire.messages import Challenge, Hello, Purpose
 
@@ -117,8 +117,7 @@ class ServerHandshake:
         if hello.key_ids:
             raise ProtocolError(
                 "key",
-                f"{hello.node} requires a key, but this node has none: set ShuffleConfig.keys or "
-                "share a keyring",
+                f"{hello.node} requires a key, but this node has none: {NO_KEY_REMEDY}",
             )
         return hello
 

@@ -6,7 +6,6 @@ receiver's id, as many more as the status payload needs, and a ``Close``.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import closing
 from typing import Final
 
@@ -14,10 +13,11 @@ import anyio
 
 from laminar.errors import ConfigError, ProtocolError, StreamBrokenError
 from laminar.model import Incarnation, NodeId, node_id, node_uri
-from laminar.net.stream import ByteStream, Network
+from laminar.net.stream import ByteStream
 from laminar.net.tls import certified
 from laminar.wire import control
 from laminar.wire.close_frame import close_frame
+from laminar.wire.credentials import Credentials
 from laminar.wire.frames import CONTROL_BODY_BYTES_MAX, Kind, encode_frame
 from laminar.wire.handshake_driver import introduce, receive_frames
 from laminar.wire.messages import Hello, Purpose
@@ -40,13 +40,12 @@ class Prober:
     """Asks receivers for their status."""
 
     def __init__(
-        self, local: NodeId, cluster: str, keys: Sequence[bytes], network: Network, timeout_s: float
+        self, local: NodeId, cluster: str, credentials: Credentials, timeout_s: float
     ) -> None:
-        """Authenticate as ``local`` with any of ``keys``; ``timeout_s`` applies to each step."""
+        """Authenticate as ``local``; ``timeout_s`` applies to each step."""
         self._local = local
         self._cluster = cluster
-        self._keys = keys
-        self._network = network
+        self._credentials = credentials
         self._timeout_s = timeout_s
 
     async def probe(self, addr: str) -> tuple[NodeId, bytes]:
@@ -58,7 +57,7 @@ class Prober:
         """
         try:
             with anyio.fail_after(self._timeout_s):
-                stream = await self._network.connect(addr)
+                stream = await self._credentials.network.connect(addr)
         except TimeoutError as error:
             raise StreamBrokenError(f"no response within {self._timeout_s:g} s") from error
         with closing(stream):
@@ -76,7 +75,7 @@ class Prober:
     async def _probe(self, stream: ByteStream) -> tuple[NodeId, bytes]:
         uris = await certified(stream)
         hello = Hello(self._cluster, self._local, NO_INCARNATION, round=1, purpose=Purpose.PROBE)
-        frames, decoder = await introduce(stream, hello, self._keys)
+        frames, decoder = await introduce(stream, hello, self._credentials.keys)
         replies: list[bytes] = []
         while True:
             for frame in frames:

@@ -10,8 +10,8 @@ import pytest
 
 import laminar
 from laminar import Data, End
-from laminar.net.tcp import TcpNetwork
 from laminar.testing.certificates import Authority
+from laminar.wire.credentials import Credentials
 from laminar.wire.probe import Prober
 from tests.compat.releases import PREVIOUS_RELEASE, release
 from tests.shuffle.endpoints import SMALL, cluster
@@ -178,8 +178,9 @@ async def test_an_older_release_is_refused_with_the_remedy_on_both_sides(commit,
         await node.sender.send_to("old", End())
         with pytest.raises(laminar.HandshakeRefusedError, match=f"peer old: .*{remedy}"):
             await node.sender.flush()
+        credentials = Credentials(laminar.ShuffleConfig(keys=(KEY,), encryption=False), None)
         with pytest.raises(laminar.ProtocolError, match=remedy):
-            await Prober("doctor", "laminar", [KEY], TcpNetwork(), 20).probe(address)
+            await Prober("doctor", "laminar", credentials, 20).probe(address)
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ import random
 import ssl
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
+from types import SimpleNamespace
 
 import anyio
 import pyarrow as pa
@@ -19,10 +20,11 @@ from hypothesis import strategies as st
 from laminar.errors import StreamBrokenError, StreamClosedError, StreamError, StreamUntrustedError
 from laminar.model import node_uri
 from laminar.net import records
+from laminar.net.certificates import Certificates
 from laminar.net.records import KEY_BYTES, RecordEncryptor
 from laminar.net.stream import receive_exactly
 from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import RECORD_BYTES, TlsNetwork, TlsStream, _pieces, certified
+from laminar.net.tls import RECORD_BYTES, TlsNetwork, TlsSettings, TlsStream, _pieces, certified
 from laminar.testing.certificates import Authority
 from tests.wiring import KIB, MIB, limited, silent_listener
 
@@ -85,10 +87,14 @@ class _TamperedStream:
         self._stream.close()
 
 
+def over_tls(config, network=None):
+    return TlsNetwork(network or TcpNetwork(), TlsSettings(Certificates(config)))
+
+
 @asynccontextmanager
 async def connected(client_tls, server_tls, network=None):
     """The end that connects, and the one that accepts, after the handshake."""
-    with closing(await TlsNetwork(TcpNetwork(), server_tls).listen("127.0.0.1:0")) as listener:
+    with closing(await over_tls(server_tls).listen("127.0.0.1:0")) as listener:
         ends = []
 
         async def accept():
@@ -97,9 +103,7 @@ async def connected(client_tls, server_tls, network=None):
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(accept)
-            near = await TlsNetwork(network or TcpNetwork(), client_tls).connect(
-                listener.local_addr
-            )
+            near = await over_tls(client_tls, network).connect(listener.local_addr)
             await near.handshake()
     with closing(near), closing(ends[0]):
         yield near, ends[0]
@@ -342,7 +346,7 @@ async def test_a_plain_stream_certifies_nothing():
 @limited
 async def test_the_first_call_makes_the_handshake(client_tls, server_tls):
     """Whichever it is, and if both tasks of a driver begin at once."""
-    with closing(await TlsNetwork(TcpNetwork(), server_tls).listen("127.0.0.1:0")) as listener:
+    with closing(await over_tls(server_tls).listen("127.0.0.1:0")) as listener:
         async with anyio.create_task_group() as tasks:
 
             async def serve():
@@ -352,9 +356,7 @@ async def test_the_first_call_makes_the_handshake(client_tls, server_tls):
                         assert await receive_exactly(stream, 5) == b"olleh"
 
             tasks.start_soon(serve)
-            with closing(
-                await TlsNetwork(TcpNetwork(), client_tls).connect(listener.local_addr)
-            ) as near:
+            with closing(await over_tls(client_tls).connect(listener.local_addr)) as near:
                 assert await receive_exactly(near, 5) == b"hello"
                 await near.send_vectored([b"olleh"])
 
@@ -362,7 +364,7 @@ async def test_the_first_call_makes_the_handshake(client_tls, server_tls):
 @limited
 async def test_accept_does_not_wait_for_the_handshake(client_tls, server_tls):
     with (
-        closing(await TlsNetwork(TcpNetwork(), server_tls).listen("127.0.0.1:0")) as listener,
+        closing(await over_tls(server_tls).listen("127.0.0.1:0")) as listener,
         closing(await TcpNetwork().connect(listener.local_addr)),
         closing(await listener.accept()) as silent,
     ):
@@ -376,7 +378,7 @@ async def test_accept_does_not_wait_for_the_handshake(client_tls, server_tls):
 @limited
 async def test_the_caller_limits_the_time_for_the_handshake(client_tls):
     with silent_listener() as addr:
-        stream = await TlsNetwork(TcpNetwork(), client_tls).connect(addr)
+        stream = await over_tls(client_tls).connect(addr)
         with closing(stream), pytest.raises(TimeoutError), anyio.fail_after(0.05):
             await stream.handshake()
 
@@ -388,10 +390,10 @@ async def test_a_peer_that_speaks_no_tls_is_refused(client_tls, server_tls):
         await stream.send_vectored([b"LMNR\x01\x00\x01\x00" * 100])
         return stream
 
-    errors = await refused(hello, TlsNetwork(TcpNetwork(), server_tls))
+    errors = await refused(hello, over_tls(server_tls))
     (error,) = (error for error in errors if isinstance(error, StreamUntrustedError))
     assert error.reason == "tls"
-    assert "set ShuffleConfig.tls on both sides" in str(error)
+    assert "the same keys, encryption and tls settings" in str(error)
 
     with closing(await TcpNetwork().listen("127.0.0.1:0")) as listener:
         async with anyio.create_task_group() as tasks:
@@ -402,8 +404,11 @@ async def test_a_peer_that_speaks_no_tls_is_refused(client_tls, server_tls):
                     await stream.receive_into(memoryview(bytearray(KIB)))
 
             tasks.start_soon(serve_http)
-            near = await TlsNetwork(TcpNetwork(), client_tls).connect(listener.local_addr)
-            with closing(near), pytest.raises(StreamUntrustedError, match="set ShuffleConfig"):
+            near = await over_tls(client_tls).connect(listener.local_addr)
+            with (
+                closing(near),
+                pytest.raises(StreamUntrustedError, match="encryption and tls"),
+            ):
                 await near.handshake()
 
 
@@ -412,7 +417,8 @@ async def test_client_of_an_unknown_authority_is_refused(tmp_path, client_tls, s
     untrusted = Authority(tmp_path, name="stranger").certify("a")
     trusting = replace(untrusted, ca=client_tls.ca)
     errors = await refused(
-        TlsNetwork(TcpNetwork(), trusting).connect, TlsNetwork(TcpNetwork(), server_tls)
+        over_tls(trusting).connect,
+        over_tls(server_tls),
     )
     theirs = [error for error in errors if isinstance(error, StreamUntrustedError)]
     assert [error.reason for error in theirs] == ["certificate"]
@@ -426,7 +432,8 @@ async def test_client_of_an_unknown_authority_is_refused(tmp_path, client_tls, s
 async def test_server_of_an_unknown_authority_is_refused(tmp_path, client_tls):
     untrusted = Authority(tmp_path, name="stranger").certify("b")
     errors = await refused(
-        TlsNetwork(TcpNetwork(), client_tls).connect, TlsNetwork(TcpNetwork(), untrusted)
+        over_tls(client_tls).connect,
+        over_tls(untrusted),
     )
     assert {type(error) for error in errors} == {StreamUntrustedError}
     assert {error.reason for error in errors} == {"certificate"}
@@ -436,7 +443,8 @@ async def test_server_of_an_unknown_authority_is_refused(tmp_path, client_tls):
 async def test_an_expired_certificate_is_refused(authority, server_tls):
     expired = authority.certify("a", file="expired", lifetime=datetime.timedelta(hours=-1))
     errors = await refused(
-        TlsNetwork(TcpNetwork(), expired).connect, TlsNetwork(TcpNetwork(), server_tls)
+        over_tls(expired).connect,
+        over_tls(server_tls),
     )
     assert any(
         isinstance(error, StreamUntrustedError) and "expired" in str(error) for error in errors
@@ -454,11 +462,12 @@ async def test_peer_without_a_certificate_or_tls_1_3_is_refused(server_tls, clie
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
     async def connect(addr):
-        stream = TlsStream(await TcpNetwork().connect(addr), context, server_side=False)
+        source = SimpleNamespace(names_nodes=True, context=lambda server_side: context)
+        stream = TlsStream(await TcpNetwork().connect(addr), TlsSettings(source), server_side=False)
         await stream.handshake()
         return stream
 
-    errors = await refused(connect, TlsNetwork(TcpNetwork(), server_tls))
+    errors = await refused(connect, over_tls(server_tls))
     reasons = {error.reason for error in errors if isinstance(error, StreamUntrustedError)}
     assert reasons == {"certificate" if defect == "no certificate" else "tls"}
 
@@ -467,8 +476,9 @@ async def test_peer_without_a_certificate_or_tls_1_3_is_refused(server_tls, clie
 async def test_certificates_change_without_a_restart(tmp_path):
     authority = Authority(tmp_path)
     client_tls = authority.certify("a")
-    network = TlsNetwork(TcpNetwork(), client_tls)
-    listening = TlsNetwork(TcpNetwork(), authority.certify("b"))
+    certificates = Certificates(client_tls)
+    network = TlsNetwork(TcpNetwork(), TlsSettings(certificates))
+    listening = over_tls(authority.certify("b"))
     with closing(await listening.listen("127.0.0.1:0")) as listener, ExitStack() as stack:
 
         async def connect():
@@ -487,7 +497,7 @@ async def test_certificates_change_without_a_restart(tmp_path):
         old, far = await connect()
         authority.certify("renamed", file="a")
         assert await certified((await connect())[1]) == {node_uri("laminar", "renamed")}
-        assert network.statistics().reloads == 1
+        assert certificates.statistics().reloads == 1
         assert await certified(far) == {node_uri("laminar", "a")}
         await old.send_vectored([b"still here"])
         assert await receive_exactly(far, 10) == b"still here"

@@ -133,7 +133,7 @@ def test_refusals_are_reported_at_once_then_rate_limited():
     ("kind", "reason", "text"),
     [
         ("datagrams_refused", "cluster", "refused 1 datagram from another cluster"),
-        ("connections_refused", "tls", "refused 1 connection with TLS on one side only"),
+        ("connections_refused", "tls", "refused 1 connection with encryption on one side only"),
         ("network_errors", "resolve", "a DNS name of a seed or member could not be resolved"),
     ],
 )

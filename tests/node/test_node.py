@@ -95,7 +95,7 @@ async def test_key_protects_data_and_gossip():
         await a.sender.send_to("b", Data(numbered(0, 1)))
         assert (await b.receiver.recv())[0] == "a"
         async with Node(config_of("c", a.local_addr)) as keyless:
-            await eventually(lambda: a.statistics().discovery.seal.refused.get("unsealed", 0) > 2)
+            await eventually(lambda: a.statistics().discovery.seal.refused.get("key", 0) > 2)
             assert keyless.alive() == []
         assert "c" not in a.members()
 

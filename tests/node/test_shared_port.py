@@ -1,14 +1,17 @@
 """One port for TCP and UDP, or none."""
 
 from contextlib import AsyncExitStack, closing
+from random import Random
 
 import pytest
 
 from laminar import Node, NodeConfig
 from laminar.errors import ConfigError, StreamBrokenError
 from laminar.net.udp import UdpNetwork
-from laminar.node.membership.discovery import check_exposure
 from laminar.node.shared_port import PORT_ATTEMPTS, at_port_of, open_at_one_port
+from laminar.testing.datagram_network import SimulatedDatagrams
+from laminar.testing.datagrams import DatagramFaults, DatagramWeather
+from laminar.testing.network import SimulatedNetwork
 from tests.net.ports import free_range
 
 
@@ -69,5 +72,8 @@ async def test_a_range_does_not_evade_the_checks_of_an_address():
         NodeConfig("a", "0.0.0.0:9000-9100")
     with pytest.raises(ConfigError, match="is the range"):
         NodeConfig("a", "0.0.0.0:9000-9100", advertise="a:9000")
-    with pytest.raises(ConfigError, match="without authentication"):
-        check_exposure(NodeConfig("a", "10.0.0.1:9000-9100"), None)
+    host = SimulatedNetwork(Random(0)).host("10.0.0.1")
+    datagrams = SimulatedDatagrams(DatagramWeather(Random(0), DatagramFaults()))
+    exposed = Node(NodeConfig("a", "10.0.0.1:9000-9100"), network=host, datagram_network=datagrams)
+    with pytest.raises(ConfigError, match="valid on loopback only"):
+        await exposed.__aenter__()

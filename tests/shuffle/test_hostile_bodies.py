@@ -54,7 +54,7 @@ BODIES = {
 @pytest.mark.parametrize("name", BODIES)
 @limited
 async def test_invalid_batch_body_is_rejected(name):
-    async with receiver_with_healthy_peer() as receiver:
+    async with receiver_with_healthy_peer(validate="full") as receiver:
         evil = await Raw.connect(receiver.local_addr)
         await evil.send(evil.frame(Kind.DATA, BODIES[name], flags=2))
         with pytest.raises(ProtocolError, match="arrow: channel 'default' of peer"):

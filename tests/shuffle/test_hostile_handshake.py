@@ -94,7 +94,7 @@ KEYLESS = {
 @limited
 async def test_client_without_the_key_is_rejected(name):
     reason, sent = KEYLESS[name]
-    async with receiver_with_healthy_peer(keys=(KEY,)) as receiver:
+    async with receiver_with_healthy_peer(keys=(KEY,), encryption=False) as receiver:
         if reason == "timeout":
             shorten_handshake_timeout(receiver)
         client = await Raw.dial(receiver.local_addr)
@@ -106,7 +106,7 @@ async def test_client_without_the_key_is_rejected(name):
 
 @limited
 async def test_key_offered_to_a_keyless_receiver_is_rejected():
-    async with receiver_with_healthy_peer() as receiver:
+    async with receiver_with_healthy_peer(allow_unauthenticated=True) as receiver:
         client = await Raw.dial(receiver.local_addr)
         await client.send(encode_preface(), hello(keys=(KEY,)))
         (close,) = await client.frames()
@@ -115,11 +115,11 @@ async def test_key_offered_to_a_keyless_receiver_is_rejected():
         assert receiver.statistics().drops == {"key": 1}
 
 
-@pytest.mark.parametrize("keys", [(), (KEY,)], ids=["open", "keyed"])
+@pytest.mark.parametrize("keys", [(), (KEY,)], ids=["default", "keyed"])
 @limited
 async def test_slow_handshake_does_not_extend_the_timeout(keys):
     """Each byte is progress, but the timeout covers the whole handshake."""
-    async with receiver_with_healthy_peer(keys=keys) as receiver:
+    async with receiver_with_healthy_peer(keys=keys, encryption=False) as receiver:
         shorten_handshake_timeout(receiver)
         client = await Raw.dial(receiver.local_addr)
         with suppress(StreamError):
@@ -168,7 +168,7 @@ async def test_disconnect_during_the_handshake_is_counted():
 
 @limited
 async def test_rejected_hello_does_not_affect_the_peer_it_names():
-    async with receiver_with_healthy_peer() as receiver:
+    async with receiver_with_healthy_peer(allow_unauthenticated=True) as receiver:
         for how in ({"round": 0, "incarnation": 2**63}, {"incarnation": 1}, {"cluster": "prod"}):
             evil = await Raw.dial(receiver.local_addr)
             await evil.send(encode_preface(), hello("a", **how))

@@ -60,7 +60,7 @@ async def test_more_peers_than_allowed_are_refused_until_one_leaves():
     async with ShuffleReceiver.bind("b", config=config) as receiver:
         first = await Raw.connect(receiver.local_addr, "first")
         second = await Raw.dial(receiver.local_addr)
-        await second.send(encode_preface(), hello("second"))
+        await second.introduce("second")
         await second.wait_closed()
         assert receiver.statistics().drops == {"peers": 1}
         await first.send(encode_frame(Kind.CLOSE, b"\x81\xa6reason\xa0"))

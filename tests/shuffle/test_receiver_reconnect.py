@@ -54,7 +54,7 @@ async def test_newer_connection_supersedes_the_older_without_duplicates():
         await old.wait_closed()
         assert rows_of((await receiver.recv())[1].batch) == [1]
         late = await Raw.dial(receiver.local_addr)
-        await late.send(encode_preface(), hello("a", round=2))
+        await late.introduce("a", round=2)
         await late.wait_closed()
         await new.send_batch(numbered(2, 1))
         assert rows_of((await receiver.recv())[1].batch) == [2]
@@ -80,7 +80,7 @@ async def test_restart_is_reported_once_after_the_old_incarnations_messages():
         assert caught.value.peer == "a"
         assert rows_of((await receiver.recv())[1].batch) == [1]
         stale = await Raw.dial(receiver.local_addr)
-        await stale.send(encode_preface(), hello("a", incarnation=1, round=9))
+        await stale.introduce("a", incarnation=1, round=9)
         await stale.wait_closed()
         assert receiver.statistics().drops == {"incarnation": 1}
         assert receiver.drain_available() == []
@@ -179,13 +179,13 @@ async def test_peer_lost_while_reconnecting_is_reported():
 
 @limited
 async def test_client_lost_during_the_handshake_leaks_nothing():
-    config = replace(SHORT_RECONNECT, peers_max=2)
+    config = replace(SHORT_RECONNECT, peers_max=2, allow_unauthenticated=True)
     async with ShuffleReceiver.bind("b", config=config) as receiver:
         for number in range(4):
             dial_and_reset(receiver.local_addr, encode_preface(), hello(f"passer-by-{number}"))
         await eventually(lambda: receiver.statistics().drops == {"peers": 2})
         await eventually(lambda: not receiver.statistics().peers)
-        async with ShuffleSender("a", config=QUICK) as sender:
+        async with ShuffleSender("a", config=replace(QUICK, allow_unauthenticated=True)) as sender:
             sender.register_peer("b", receiver.local_addr)
             await sender.send_to("b", End())
 
@@ -216,8 +216,9 @@ async def test_peer_that_reconnects_in_time_is_not_reported():
 @limited
 async def test_peer_that_reconnects_as_its_timeout_expires_is_not_lost():
     """The event loop is blocked meanwhile, and sees both events in one iteration."""
-    async with ShuffleReceiver.bind("b", config=SHORT_RECONNECT) as receiver:
-        first = await Raw.connect(receiver.local_addr, "a", round=1)
+    config = replace(SHORT_RECONNECT, allow_unauthenticated=True)  # a handshake of one message
+    async with ShuffleReceiver.bind("b", config=config) as receiver:
+        first = await Raw.connect(receiver.local_addr, "a", round=1, keys=())
         with socket.create_connection(parse_addr(receiver.local_addr)) as second:
             async with receiver.watch_peers() as events:
                 assert (await anext(events)).state is PeerState.CONNECTED

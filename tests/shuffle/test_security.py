@@ -18,8 +18,9 @@ from laminar.errors import (
     StreamError,
 )
 from laminar.net import records
+from laminar.net.certificates import Certificates
 from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork
+from laminar.net.tls import TlsNetwork, TlsSettings
 from laminar.security.keyring import Keyring
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
@@ -41,6 +42,8 @@ from tests.wiring import (
 )
 
 OLD, NEW = b"the old key that everybody has", b"the new key that some have already"
+CLEAR = replace(QUICK, keys=(OLD,), encryption=False)
+"""The handshake with a key, which a raw peer can read and write."""
 SHORT_RECONNECT = replace(QUICK, reconnect_timeout_s=0.1)
 
 
@@ -49,14 +52,15 @@ def authority(tmp_path_factory):
     return Authority(tmp_path_factory.mktemp("certificates"))
 
 
-@pytest.fixture(params=["key", "tls", "both"])
+@pytest.fixture(params=["user", "key", "clear", "tls", "both"])
 def secured(request, authority):
     """The settings of node ``a`` and of node ``b``."""
-    keys = () if request.param == "tls" else (OLD,)
+    keys = () if request.param in ("user", "tls") else (OLD,)
     tls = (None, None)
-    if request.param != "key":
+    if request.param in ("tls", "both"):
         tls = authority.certify("a"), authority.certify("b")
-    return tuple(replace(QUICK, keys=keys, tls=files) for files in tls)
+    encryption = request.param != "clear"
+    return tuple(replace(QUICK, keys=keys, tls=files, encryption=encryption) for files in tls)
 
 
 @asynccontextmanager
@@ -156,7 +160,7 @@ async def test_shared_keyring_applies_to_the_next_connection():
             await sender.send_to("b", Watermark(1))
             with pytest.raises(HandshakeRefusedError, match="no matching key"):
                 await sender.flush()
-            assert receiver.statistics().drops == {"key": 1}
+            await eventually(lambda: receiver.statistics().drops == {"key": 1})
 
 
 @limited
@@ -218,7 +222,7 @@ async def test_nonces_come_from_the_injected_rng():
     seen = []
     for _ in range(2):
         with closing(await TcpNetwork().listen("127.0.0.1:0")) as listener:
-            config = replace(SHORT_RECONNECT, keys=(OLD,))
+            config = replace(CLEAR, reconnect_timeout_s=0.1)
             sender = ShuffleSender("a", config=config, rng=random.Random(1), incarnation=1)
             with pytest.raises(PeerUnreachableError):
                 async with sender:
@@ -236,23 +240,29 @@ async def test_nonces_come_from_the_injected_rng():
 # -- mismatched credentials --------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("mine", "yours", "why"),
-    [
-        ((), (OLD,), "set ShuffleConfig.keys"),
-        ((OLD,), (), "this node has none: set ShuffleConfig.keys"),
-        ((NEW,), (OLD,), "no matching key"),
-    ],
-    ids=["no key", "a key too many", "another key"],
-)
+OPEN = replace(QUICK, allow_unauthenticated=True)
+KEYED = replace(QUICK, keys=(OLD,))
+MISMATCHES = {
+    "no key": (OPEN, CLEAR, "offers no key", "key"),
+    "no key for a default receiver": (OPEN, QUICK, "allow_unauthenticated on both sides", "key"),
+    "a key too many": (QUICK, OPEN, "this node has none", "key"),
+    "another key": (replace(KEYED, keys=(NEW,)), KEYED, "no matching key", "key"),
+    "another key in clear text": (replace(CLEAR, keys=(NEW,)), CLEAR, "no matching key", "key"),
+    "the user's key": (QUICK, KEYED, "this node encrypts", "tls"),
+    "no encryption": (CLEAR, KEYED, "this node encrypts", "tls"),
+}
+
+
+@pytest.mark.parametrize("name", MISMATCHES)
 @limited
-async def test_key_mismatch_is_reported(mine, yours, why):
-    async with pair(replace(QUICK, keys=mine), replace(QUICK, keys=yours)) as (sender, receiver):
+async def test_key_mismatch_is_reported(name):
+    mine, yours, why, reason = MISMATCHES[name]
+    async with pair(mine, yours) as (sender, receiver):
         await sender.send_to("b", Watermark(1))
         with pytest.raises(HandshakeRefusedError, match=why) as caught:
             await sender.flush()
         assert "the old key" not in str(caught.value)
-        assert receiver.statistics().drops == {"key": 1}
+        await eventually(lambda: receiver.statistics().drops == {reason: 1})
         assert receiver.statistics().peers == {}
 
 
@@ -272,10 +282,10 @@ async def unreachable(mine, yours, *, peer="b", bind="b", sender="a"):
 async def test_tls_on_only_one_side_fails(authority):
     tls = replace(SHORT_RECONNECT, tls=authority.certify("a"))
     why, drops = await unreachable(tls, SHORT_RECONNECT)
-    assert "set ShuffleConfig.tls on both sides" in why
+    assert "the same keys, encryption and tls settings" in why
     assert drops == {"magic"}
     why, drops = await unreachable(SHORT_RECONNECT, tls)
-    assert "the connection ended" in why  # an alert is shorter than a preface
+    assert "this node encrypts" in why
     assert drops == {"tls"}
 
 
@@ -360,7 +370,7 @@ async def test_unauthenticated_receiver_gets_only_the_hello(answer, why):
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(impostor, listener)
         with pytest.raises(PeerUnreachableError, match=why):
-            async with ShuffleSender("a", config=replace(SHORT_RECONNECT, keys=(OLD,))) as sender:
+            async with ShuffleSender("a", config=replace(CLEAR, reconnect_timeout_s=0.1)) as sender:
                 sender.register_peer("b", listener.local_addr)
                 await sender.send_to("b", Data(numbered(0, 10)))
                 await sender.flush()
@@ -396,7 +406,7 @@ async def live_session(mine, yours):
 @limited
 async def test_impostor_does_not_supersede_a_session(node, keys):
     """Not even with a newer incarnation or a later round of the node it impersonates."""
-    config = replace(QUICK, keys=(OLD,))
+    config = CLEAR
     async with live_session(config, config) as receiver:
         impostor = await Raw.dial(receiver.local_addr)
         await impostor.send(encode_preface(), hello(node, incarnation=2**63, round=99, keys=keys))
@@ -409,7 +419,7 @@ async def test_impostor_does_not_supersede_a_session(node, keys):
 @pytest.mark.parametrize("proof", ["none", "zeros", "reflected"])
 @limited
 async def test_key_id_without_the_key_is_rejected(proof):
-    config = replace(QUICK, keys=(OLD,))
+    config = CLEAR
     async with live_session(config, config) as receiver:
         impostor = await Raw.dial(receiver.local_addr)
         await impostor.send(encode_preface(), hello("a", incarnation=2**63, keys=(OLD,)))
@@ -449,7 +459,7 @@ class Recorder:
 
 @limited
 async def test_replayed_handshake_is_rejected():
-    config = replace(QUICK, keys=(OLD,))
+    config = CLEAR
     recorder = Recorder()
     async with pair(config, config, network=recorder) as (sender, receiver):
         await sender.send_to("b", Watermark(1))
@@ -470,7 +480,7 @@ async def test_replayed_handshake_is_rejected():
 async def test_impostor_with_another_certificate_does_not_supersede_a_session(authority):
     mine, yours = (replace(QUICK, tls=authority.certify(node)) for node in "ab")
     async with live_session(mine, yours) as receiver:
-        network = TlsNetwork(TcpNetwork(), authority.certify("evil"))
+        network = TlsNetwork(TcpNetwork(), TlsSettings(Certificates(authority.certify("evil"))))
         with closing(await network.connect(receiver.local_addr)) as stream:
             await stream.send_vectored([encode_preface(), hello("a", incarnation=2**63)])
             buffer = memoryview(bytearray(KIB))

@@ -106,7 +106,7 @@ async def test_stalled_channel_is_bounded_and_blocks_no_other():
 async def test_peer_that_stops_reading_fills_the_socket_and_blocks_no_other():
     """Real kernel buffers, really full: the frozen peer never receives another byte."""
     window = 24 * MIB
-    config = replace(QUICK, window_bytes=window)
+    config = replace(QUICK, window_bytes=window, allow_unauthenticated=True)
     async with AsyncExitStack() as stack:
         b = await stack.enter_async_context(ShuffleReceiver.bind("b", config=config))
         frozen = await stack.enter_async_context(frozen_receiver("frozen", window))

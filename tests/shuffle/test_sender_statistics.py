@@ -35,8 +35,8 @@ async def test_statistics_count_sent_frames():
             assert (channel.window_used_frames, channel.blocked_s) == (6, 0)
             assert (link.trouble, link.silent_s) == ("", 0)  # its answer to the flush just came
             assert channel.window_used_bytes == channel.bytes > 0
-            # Beside the frames of channels: preface, Hello, Open and Ping.
-            assert 0 < spy.sent[receiver.local_addr] - link.bytes_sent < 200
+            # Beside the frames of channels: preface, Hello, Proof, Open and Ping.
+            assert 0 < spy.sent[receiver.local_addr] - link.bytes_sent < 300
             with pytest.raises(AttributeError):
                 link.alive = False
             await receive_rows(receiver, 5)

@@ -8,6 +8,7 @@ import pytest
 from laminar.cluster.gossip.agent import GossipAgent
 from laminar.cluster.gossip.member import MemberState
 from laminar.errors import StreamBrokenError, StreamClosedError
+from laminar.security.keyring import Keyring
 from laminar.testing.datagram_network import SimulatedDatagrams
 from laminar.testing.datagrams import FAULTS, DatagramFaults, DatagramWeather
 from laminar.testing.simulation import simulate
@@ -86,8 +87,9 @@ def test_agents_find_each_other_despite_datagram_faults():
     async def scenario(simulation):
         network = SimulatedDatagrams(fault_model(loss=0.2, duplication=0.2, corruption=0.1))
         network.names["seed:7946"] = ["10.0.0.1:7946"]
-        first = GossipAgent("n1", "10.0.0.1:7946", network=network)
-        second = GossipAgent("n2", "10.0.0.2:7946", seeds=["seed:7946"], network=network)
+        options = {"network": network, "keyring": Keyring([bytes(32)])}
+        first = GossipAgent("n1", "10.0.0.1:7946", **options)
+        second = GossipAgent("n2", "10.0.0.2:7946", seeds=["seed:7946"], **options)
         async with first, second:
             async with first.kv.watch() as events:
                 await second.kv.write("k", "1")

@@ -150,7 +150,7 @@ def test_an_old_peer_gets_its_refusal_behind_a_preface_that_it_accepts():
 
 
 def test_tls_peer_gets_a_configuration_hint():
-    with pytest.raises(ProtocolError, match=r"TLS: set ShuffleConfig\.tls on both sides"):
+    with pytest.raises(ProtocolError, match=r"TLS: use the same keys, encryption and tls"):
         ServerHandshake("b", ShuffleConfig(), (), SERVER_NONCE).on_preface(
             b"\x16\x03\x01\x02\x00\x01\x00\x01"
         )

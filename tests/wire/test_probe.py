@@ -8,11 +8,11 @@ import anyio.to_thread
 import pytest
 
 from laminar.config import ShuffleConfig
-from laminar.errors import ConfigError, ProtocolError, StreamBrokenError
+from laminar.errors import ConfigError, ProtocolError, StreamError
 from laminar.model import NodeId
-from laminar.net.tcp import TcpNetwork
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
+from laminar.wire.credentials import Credentials
 from laminar.wire.frames import CONTROL_BODY_BYTES_MAX
 from laminar.wire.messages import Data
 from laminar.wire.probe import Prober
@@ -21,8 +21,8 @@ from tests.wiring import QUICK, free_addr, limited, numbered, silent_listener
 KEY, OTHER = bytes(32), bytes(range(32))
 
 
-def prober(node="doctor", cluster="laminar", keys=(), timeout_s=5.0):
-    return Prober(NodeId(node), cluster, keys, TcpNetwork(), timeout_s)
+def prober(node="doctor", cluster="laminar", timeout_s=5.0, **settings):
+    return Prober(NodeId(node), cluster, Credentials(ShuffleConfig(**settings), None), timeout_s)
 
 
 def receiver(**settings):
@@ -31,7 +31,7 @@ def receiver(**settings):
 
 async def refusal(addr, **settings):
     """Why a probe failed."""
-    with pytest.raises((ProtocolError, StreamBrokenError, ConfigError)) as raised:
+    with pytest.raises((ProtocolError, StreamError, ConfigError)) as raised:
         await prober(**settings).probe(addr)
     return raised.value
 
@@ -53,9 +53,11 @@ async def test_probe_returns_the_receivers_status(size, keys):
     ("own", "theirs", "reason", "message"),
     [
         ({"cluster": "other"}, {}, "cluster", "this node's cluster is not 'other'"),
-        ({"keys": (KEY,)}, {"keys": (OTHER,)}, "key", "offers no matching key"),
-        ({}, {"keys": (OTHER,)}, "key", "offers no key, but this node requires one"),
-        ({"keys": (KEY,)}, {}, "key", "doctor requires a key, but this node has no"),
+        ({"keys": (KEY,)}, {"keys": (OTHER,)}, "key", "has no matching key"),
+        ({"keys": (KEY,), "encryption": False}, {}, "key", "offers no matching key"),
+        ({}, {"keys": (OTHER,)}, "tls", "this node encrypts"),
+        ({"allow_unauthenticated": True}, {}, "key", "offers no key, but this node requires one"),
+        ({}, {"allow_unauthenticated": True}, "key", "doctor requires a key, but this node has no"),
     ],
 )
 async def test_refusal_keeps_its_reason_and_detail(own, theirs, reason, message):

@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict, TypeVar, cast, get_args
 
 from laminar.batch.request.sizing import Sizing
 from laminar.config.places import spill_folders
+from laminar.config.shuffle import Encryption
 from laminar.config.sizes import size_bytes
 from laminar.errors import ConfigError
 from laminar.hosting.clusters.resources import checked_resources
-from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
+from laminar.hosting.links.network import JobCompression, NetworkOptions
 from laminar.storage.store_paths import checked_store
 from laminar.support.option_names import spell
 
@@ -139,7 +140,7 @@ class HostingOptions:
         "--wire-compression",
         choices=get_args(JobCompression),
     )
-    encryption: JobEncryption = _option(
+    encryption: Encryption = _option(
         True,
         "pass False to send rows and code between machines in clear text, or 'tls-only' to encrypt "
         "them with the slower records of TLS itself",
@@ -209,7 +210,7 @@ class WorkerKeywords(TypedDict, total=False):
     ports: str | None
     interface: str | None
     wire_compression: JobCompression
-    encryption: JobEncryption
+    encryption: Encryption
     capacity_timeout_s: float
     resources: Mapping[str, float] | None
 

@@ -175,7 +175,7 @@ class Executor:
         self._report_lock = Lock()
         worker.peers.add(worker.node.id)
         config = worker.node._source.config.shuffle
-        if config.tls is not None:  # the job encrypts its rows
+        if config.encryption:
             self._output_store.client.secret = config.keys[0]
 
     def handle(self, command: protocol.ToWorker) -> None:

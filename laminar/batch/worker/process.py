@@ -71,7 +71,7 @@ def worker_node(name: str, limit_bytes: int, network: WorkerNetwork) -> Blocking
         max_frame_bytes=FRAME_BYTES_MAX,
         network_memory_bytes=min(NETWORK_MEMORY_BYTES, max(NETWORK_BYTES_MIN, limit_bytes // 4)),
     )
-    shuffle = network.configure(config, name)
+    shuffle = network.configure(config)
     return connect(NodeConfig(name, listen=network.listen, shuffle=shuffle), kv=InMemoryKv(name))
 
 

@@ -28,6 +28,7 @@ def node_settings(arguments: argparse.Namespace) -> dict[str, object]:
         "seeds": arguments.seed,
         "shuffle.cluster": arguments.cluster,
         "shuffle.allow_unauthenticated": given.get("allow_unauthenticated") or None,
+        "shuffle.encryption": arguments.encryption,
         "keys_file": arguments.keys,
         "state_file": given.get("state"),
     }
@@ -51,6 +52,13 @@ def add_settings(parser: argparse.ArgumentParser) -> None:
     )
     add("--cluster", metavar="NAME", help="cluster name; must match on all nodes")
     add("--keys", metavar="FILE", help="shared keyring file; see laminar keys")
+    add(
+        "--no-encryption",
+        dest="encryption",
+        action="store_false",
+        default=None,
+        help="with --keys, send rows in clear text; must match on all nodes",
+    )
 
 
 def _addr(text: str) -> str:

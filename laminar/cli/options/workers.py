@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 from laminar.batch.request.worker_options import HostingOptions, WorkerOptions
 from laminar.cli.options.common import size
-from laminar.hosting.links.network import TLS_ONLY
+from laminar.config.shuffle import TLS_ONLY
 
 Group = TypeVar("Group", bound=HostingOptions)
 

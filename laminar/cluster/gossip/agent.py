@@ -29,12 +29,13 @@ from laminar.errors import (
     StreamError,
 )
 from laminar.model import Incarnation, NodeId, node_id
-from laminar.net.address import ip_version, is_unspecified, parse_addr
+from laminar.net.address import ip_version, is_unspecified, parse_addr, reaches_beyond_loopback
 from laminar.net.datagram import DatagramNetwork, DatagramSocket
 from laminar.net.tasks import closed_on_error, leave
 from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.security.datagram_seal import SALT_BYTES, DatagramSealer, SealStatistics
 from laminar.security.keyring import Keyring
+from laminar.security.user_key import UserKeyring, gossip_keyring, loopback_only
 from laminar.support.async_only import AsyncOnly
 from laminar.support.time_slice import thread_clock
 from laminar.support.watching import Watchers
@@ -49,7 +50,7 @@ class GossipAgent(AsyncOnly):
 
     ::
 
-        async with GossipAgent("a", "10.0.0.1:7946", seeds=["seed.example:7946"]) as agent:
+        async with GossipAgent("a", "10.0.0.1:7946", seeds=["seed:7946"], keyring=keys) as agent:
             await agent.kv.write("greeting", "hello")
             async with agent.watch_members() as members:
                 async for member in members: ...
@@ -71,13 +72,15 @@ class GossipAgent(AsyncOnly):
         datagrams: DatagramConfig | None = None,
         network: DatagramNetwork | None = None,
         guest: bool = False,
+        allow_unauthenticated: bool = False,
     ) -> None:
         """Prepare ``node`` to gossip at ``listen`` (``host:port``; port 0: any).
 
         ``seeds`` are addresses or DNS names with ports; one reachable seed is enough. ``advertise``
         is the address or DNS name that peers use, if not ``listen``. ``keyring`` encrypts and
-        authenticates datagrams; without it, anyone can join. ``incarnation`` must exceed all
-        earlier ones, and defaults to the wall clock. A ``guest`` is not listed after it leaves.
+        authenticates datagrams. Without it, the user's key does, on loopback only, unless you set
+        ``allow_unauthenticated``: then anyone can join. ``incarnation`` must exceed all earlier
+        ones, and defaults to the wall clock. A ``guest`` is not listed after it leaves.
 
         Raises :class:`~laminar.errors.ConfigError` when ``node`` or an address is not valid.
         """
@@ -89,7 +92,8 @@ class GossipAgent(AsyncOnly):
             parse_addr(addr)
         self._seeds = tuple(seeds)
         self._cluster = cluster
-        self._keyring = keyring
+        self.keyring = gossip_keyring(keyring, network, allow_unauthenticated=allow_unauthenticated)
+        """The keys of the datagrams."""
         self._incarnation = incarnation
         self._config = config if config is not None else GossipConfig()
         self._datagrams = datagrams if datagrams is not None else DatagramConfig()
@@ -121,6 +125,8 @@ class GossipAgent(AsyncOnly):
             # A simulation has a single thread and a virtual clock.
             clock = thread_clock() if isinstance(sock, UdpSocket) else anyio.current_time
             self._core = shared = SharedCore(self._make_core(sock.local_addr, clock()), clock)
+            if isinstance(self.keyring, UserKeyring) and reaches_beyond_loopback(sock.local_addr):
+                raise loopback_only(self._listen, self._node, "set keys_file or shuffle.keys")
             self._kv = GossipKv(shared, self._dispatch_events)
             with shared as core:
                 core.set_seeds(self._seeds, clock())
@@ -338,7 +344,7 @@ class GossipAgent(AsyncOnly):
             self._cluster,
             self._node,
             secrets.token_bytes(SALT_BYTES),
-            self._keyring,
+            self.keyring,
             self._datagrams,
         )
         wall_ns = time.time_ns()

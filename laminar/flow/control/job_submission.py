@@ -12,6 +12,7 @@ from pathlib import Path
 from laminar import flow
 from laminar.config import WORKERS_MAX, JobConfig
 from laminar.config.arguments import checks_arguments
+from laminar.config.shuffle import Encryption
 from laminar.errors import ConfigError
 from laminar.flow.__main__ import NO_WARM_UP, WORKER_MODULE
 from laminar.flow.control.small_jobs import is_small
@@ -20,7 +21,7 @@ from laminar.flow.stream import DEFAULT_NAME, Job
 from laminar.hosting.clusters.opening import cluster_host, serve_elsewhere
 from laminar.hosting.cores import default_workers, one_per_core
 from laminar.hosting.host import Host
-from laminar.hosting.links.network import JobCompression, JobEncryption, NetworkOptions
+from laminar.hosting.links.network import JobCompression, NetworkOptions
 from laminar.hosting.local import LocalHost
 from laminar.node.config import NodeConfig
 from laminar.storage.opening import open_store
@@ -47,7 +48,7 @@ def run(
     wire_compression: JobCompression = "auto",
     ports: str | None = None,
     interface: str | None = None,
-    encryption: JobEncryption = True,
+    encryption: Encryption = True,
     available_now: bool = False,
     allow_duplicates: bool = False,
     allow_incomplete: bool = False,

@@ -167,7 +167,7 @@ class Supervisor:
         return self._progress()
 
     def _own_config(self, network: WorkerNetwork) -> NodeConfig:
-        shuffle = network.configure(self._shuffle, NAME)
+        shuffle = network.configure(self._shuffle)
         return NodeConfig(
             NAME, listen=network.listen, shuffle=shuffle, gossip=self._gossip, admin=self._admin
         )

@@ -90,7 +90,7 @@ def main(*, warms_up: bool) -> NoReturn:
     set_log_levels(head.get("logs", {}))
     share_script_with_forks()
     assignment: Assignment = pickle.loads(pipes.receive())
-    shuffle = network.configure(assignment.node.shuffle, assignment.node.node)
+    shuffle = network.configure(assignment.node.shuffle)
     node = replace(assignment.node, listen=network.listen, shuffle=shuffle)
     assignment = replace(assignment, node=node)
     # No command follows. The thread exits with the supervisor, even if the event loop is blocked.

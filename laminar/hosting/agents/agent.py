@@ -22,6 +22,7 @@ from anyio.abc import Process, TaskGroup
 
 from laminar.bus.bus import Bus, Dial
 from laminar.bus.subscription import Subscription
+from laminar.config.shuffle import ENCRYPTION_REMEDY
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.agents.conversation import (
@@ -146,7 +147,7 @@ async def serve(ticket: Ticket, current: _Current) -> None:
     :class:`~laminar.errors.PeerLostError` if it disconnects without a goodbye.
     """
     local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
-    config = bus_config(ticket.key, options, local)
+    config = bus_config(ticket.key, options)
     incarnation = Incarnation(time.time_ns())
     dial = _to_one_process(Dialler(local, incarnation, config, Keyring(config.keys), None).dial)
     deadline = DriverDeadline(options.reconnect_timeout_s, anyio.current_time())
@@ -227,7 +228,7 @@ async def _reach(bus: Bus, address: str, deadline: DriverDeadline) -> None:
                     deadline.connected()
                     return
                 why, timeout.deadline = event.reason, deadline.at
-    why = why.replace("set ShuffleConfig.tls on both sides", TLS_REMEDY)
+    why = why.replace(ENCRYPTION_REMEDY, TLS_REMEDY)
     if (ip := ip_of(address)) is not None and ip.is_loopback:
         why += (
             f" (that is a loopback address: give the driver {spell('--interface')} or "

@@ -39,11 +39,11 @@ def with_roles(reason: str) -> str:
     return re.sub(r"\b(?:peer )?agent-[0-9a-f]{16}\b", "a worker", reason)
 
 
-def bus_config(key: str, options: NetworkOptions, node: NodeId) -> ShuffleConfig:
+def bus_config(key: str, options: NetworkOptions) -> ShuffleConfig:
     """The bus configuration of the driver or an agent; ``key`` authenticates them."""
     busy_s = busy_timeout_s(options.reconnect_timeout_s)
     config = ShuffleConfig(cluster="laminar-workers", busy_timeout_s=busy_s)
-    return WorkerNetwork(key, options=options).configure(config, node)
+    return WorkerNetwork(key, options=options).configure(config)
 
 
 class Conversation:

@@ -154,7 +154,7 @@ class RemoteHost(anyio.AsyncContextManagerMixin):
     async def _serve(self, block: anyio.CancelScope, *, task_status: TaskStatus[None]) -> None:
         """Serve until the block exits; shielded, so a cancelled block can still kill workers."""
         options = self.network.options
-        config = bus_config(self.network.key, options, JOB)
+        config = bus_config(self.network.key, options)
         ring, incarnation = Keyring(config.keys), Incarnation(time.time_ns())
         dial = Dialler(JOB, incarnation, config, ring, None).dial
         with anyio.CancelScope(shield=True):

@@ -9,6 +9,7 @@ from typing import BinaryIO, Final, Literal, TypeAlias, get_args
 
 import laminar
 from laminar.config import ShuffleConfig
+from laminar.config.shuffle import Encryption, check_encryption
 from laminar.errors import ConfigError
 from laminar.net.address import format_addr, parse_ports
 from laminar.support.option_names import spell
@@ -30,10 +31,6 @@ _SCALED_TIMEOUTS: Final = (
 
 JobCompression: TypeAlias = Literal["auto", "none", "lz4", "zstd"]
 
-JobEncryption: TypeAlias = bool | Literal["tls-only"]
-TLS_ONLY: Final = "tls-only"
-"""Encrypt without ``TlsConfig.large_records``."""
-
 
 @dataclass(frozen=True, slots=True)
 class NetworkOptions:
@@ -44,7 +41,7 @@ class NetworkOptions:
     """The ports to listen on, like ``9000-9100``; by default the system chooses."""
     interface: str | None = None
     """The network interface to listen on; by default that of the route to the other machines."""
-    encryption: JobEncryption = True
+    encryption: Encryption = True
     reconnect_timeout_s: float = RECONNECT_TIMEOUT_S
     """How long a link may be down. The other timeouts of a link keep their ratio to it."""
 
@@ -58,11 +55,7 @@ class NetworkOptions:
             raise ConfigError("interface must be a name like 'eth0', got ''")
         if self.ports is not None:
             parse_ports(self.ports)
-        # None or "" must not turn it off.
-        if not (isinstance(self.encryption, bool) or self.encryption == TLS_ONLY):
-            raise ConfigError(
-                f"encryption must be True or False, or {TLS_ONLY!r}, got {self.encryption!r}"
-            )
+        check_encryption(self.encryption)
 
     def listen(self, host: str) -> str:
         """The address to listen at on ``host``, with the range of ports if there is one."""
@@ -93,19 +86,15 @@ class WorkerNetwork:
     """``host:port`` or ``host:first-last``; port 0 lets the system choose."""
     options: NetworkOptions = NetworkOptions(encryption=False)
 
-    def configure(self, config: ShuffleConfig, node: str) -> ShuffleConfig:
-        """``config`` with the job's key, compression and timeouts, and ``node``'s certificate."""
-        key, options, tls = bytes.fromhex(self.key), self.options, None
-        if options.encryption:
-            from laminar.security.certificate_authority import derived_tls  # slow to import
-
-            tls = derived_tls(key, config.cluster, node)
-            tls = replace(tls, large_records=options.encryption != TLS_ONLY)
+    def configure(self, config: ShuffleConfig) -> ShuffleConfig:
+        """``config`` with the job's key, encryption, compression and timeouts."""
+        options = self.options
         scale = options.reconnect_timeout_s / config.reconnect_timeout_s
         return replace(
             config,
-            keys=(key,),
-            tls=tls,
+            keys=(bytes.fromhex(self.key),),
+            tls=None,
+            encryption=options.encryption,
             compression=None if options.wire_compression == "none" else options.wire_compression,
             **{name: getattr(config, name) * scale for name in _SCALED_TIMEOUTS},
         )

@@ -18,13 +18,13 @@ from laminar.errors import LaminarError
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.stream import Network
 from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.keys import NodeKeys
-from laminar.node.membership.discovery import check_exposure, join_gossip
+from laminar.node.membership.discovery import join_gossip
 from laminar.security.keyring import Keyring
 from laminar.wire.acceptor import Acceptor
+from laminar.wire.credentials import Credentials
 from laminar.wire.probe import Prober
 
 REQUEST_KEY: Final = "doctor:callback"
@@ -42,7 +42,6 @@ async def request_callbacks(
 ) -> dict[NodeId, str]:
     """Listen at ``config.listen``; returns :data:`REACHED` or an error for each of ``nodes``."""
     ring, guest = NodeKeys(config).ring, f"doctor-{secrets.token_hex(8)}"
-    check_exposure(config, ring)
     results: dict[NodeId, str] = {}
     network: Network = TcpNetwork()
     async with AsyncExitStack() as stack:
@@ -81,7 +80,7 @@ async def serve_callbacks(agent: GossipAgent, config: NodeConfig, ring: Keyring 
             async for event in events:
                 member = agent.members().get(event.node)
                 if event.key == REQUEST_KEY and event.value and member and member.addr:
-                    result = await _probe(member.node, member.addr, config, ring)
+                    result = await _probe(member.node, member.addr, config, ring, agent.keyring)
                     await _publish(agent, member.node, result)
     except LaminarError as error:  # the node has stopped, and raises that itself
         logger.debug("reverse probes ended: %s", error)
@@ -94,15 +93,18 @@ async def _publish(agent: GossipAgent, guest: NodeId, result: str) -> None:
         logger.warning("cannot publish the probe result for %s: %s", guest, error)
 
 
-async def _probe(guest: NodeId, addr: str, config: NodeConfig, ring: Keyring | None) -> str:
+async def _probe(
+    guest: NodeId, addr: str, config: NodeConfig, ring: Keyring | None, gossip_ring: Keyring | None
+) -> str:
     shuffle, udp, step = config.shuffle, UdpNetwork(), "TCP"
     try:
-        tcp = TcpNetwork() if shuffle.tls is None else TlsNetwork(TcpNetwork(), shuffle.tls)
-        keys = () if ring is None else ring.keys
-        await Prober(node_id(config.node), shuffle.cluster, keys, tcp, STEP_TIMEOUT_S).probe(addr)
+        credentials = Credentials(shuffle, ring)
+        await Prober(node_id(config.node), shuffle.cluster, credentials, STEP_TIMEOUT_S).probe(addr)
         step = "UDP"
         for target in await udp.resolve(addr):
-            found = await ping(target, shuffle.cluster, ring, config.datagrams, udp, STEP_TIMEOUT_S)
+            found = await ping(
+                target, shuffle.cluster, gossip_ring, config.datagrams, udp, STEP_TIMEOUT_S
+            )
             if found is not None:
                 return REACHED if found == guest else f"UDP: {addr} is the address of {found}"
     except LaminarError as error:

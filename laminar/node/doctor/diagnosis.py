@@ -122,7 +122,7 @@ ADVICE: Final = {
         "each certificate must be signed by a CA that the other side trusts, and name its node "
         "(set --id to match the doctor's certificate)"
     ),
-    "tls": "set TLS on both sides",
+    "tls": "use the same --keys, --no-encryption and TLS settings on both sides",
     "magic": "another service is listening at this address: check host and port",
     "version": "run Laminar versions with compatible protocols",
     "release": TOO_OLD_ADVICE,

@@ -21,14 +21,14 @@ from laminar.errors import (
 )
 from laminar.model import NodeId, node_id
 from laminar.net.datagram import DatagramNetwork
-from laminar.net.tcp import TcpNetwork
-from laminar.net.tls import TlsNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.doctor.diagnosis import Answer, Findings, not_left
 from laminar.node.doctor.published_addresses import published
 from laminar.node.doctor.status import decode
 from laminar.node.keys import NodeKeys
+from laminar.security.user_key import gossip_keyring
+from laminar.wire.credentials import Credentials
 from laminar.wire.probe import Prober
 
 ADDRESSES_MAX: Final = 2048
@@ -55,12 +55,12 @@ class Doctor:
         shuffle = config.shuffle
         self._config = config
         self._timeout_s = timeout_s
-        self._keyring = NodeKeys(config).ring
         self._datagrams = datagram_network or UdpNetwork()
-        network = TcpNetwork() if shuffle.tls is None else TlsNetwork(TcpNetwork(), shuffle.tls)
-        keys = () if self._keyring is None else self._keyring.keys
-        self._prober = Prober(node_id(config.node), shuffle.cluster, keys, network, timeout_s)
+        credentials = Credentials(shuffle, NodeKeys(config).ring)
+        self._prober = Prober(node_id(config.node), shuffle.cluster, credentials, timeout_s)
         self._gossips = not (config.peers or config.etcd)
+        allow = shuffle.allow_unauthenticated or not self._gossips
+        self._keyring = gossip_keyring(credentials.keyring, None, allow_unauthenticated=allow)
         self._findings = Findings()
         self._turns = anyio.CapacityLimiter(PROBES_MAX)
 

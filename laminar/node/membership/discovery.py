@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING
 
 from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.cluster.memory import InMemoryKv
-from laminar.errors import ConfigError
 from laminar.model import Incarnation, NodeId
-from laminar.net.address import ip_of, reaches_beyond_loopback
+from laminar.net.address import ip_of
 from laminar.net.datagram import DatagramNetwork
 from laminar.net.stream import Network
 from laminar.node.config import NodeConfig
@@ -65,21 +64,8 @@ async def join_gossip(
             datagrams=config.datagrams,
             network=datagram_network,
             guest=guest,
+            allow_unauthenticated=config.shuffle.allow_unauthenticated,
         )
         return Listening(network, listener), await own.enter_async_context(agent)
 
     return await open_at_one_port(config.listen, own, join)
-
-
-def check_exposure(config: NodeConfig, keyring: Keyring | None) -> None:
-    """Refuse to expose unauthenticated gossip by accident; TLS does not protect it."""
-    if (
-        keyring is None
-        and not config.shuffle.allow_unauthenticated
-        and reaches_beyond_loopback(config.listen)
-    ):
-        raise ConfigError(
-            f"{config.listen} allows other machines to gossip with {config.node} without "
-            "authentication: set keys_file or shuffle.keys, or "
-            "shuffle.allow_unauthenticated=True on a trusted network"
-        )

@@ -111,7 +111,7 @@ async def serve(number: int, budget: Budget) -> None:
         network = pipes.read_network()
         identity = read_identity(pipes)
         node, incarnation = node_name(number), identity.incarnation
-        config = network.configure(shuffle_config(network.key, budget), node)
+        config = network.configure(shuffle_config(network.key, budget))
         async with (
             BlockingPortal() as portal,
             ShuffleReceiver.bind(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeAlias
+from typing import TypeAlias, TypeGuard
 
 import anyio
 from anyio.lowlevel import checkpoint_if_cancelled
@@ -19,6 +19,7 @@ from laminar.errors import (
     ProtocolError,
     RemoteError,
     StreamError,
+    StreamUntrustedError,
 )
 from laminar.model import Incarnation, NodeId, node_uri
 from laminar.net.interfaces import source_host
@@ -143,7 +144,7 @@ class Connector:
         except (HandshakeRefusedError, PeerLostError):
             raise
         except Exception as error:
-            if isinstance(error, ProtocolError) and error.reason == "release":
+            if _is_refusal(error):
                 refusal = f"cannot connect to peer {self._session.peer}: {error.detail}"
                 raise HandshakeRefusedError(refusal) from error
             self._note_failure(error, budget, resolved=resolved)
@@ -192,6 +193,13 @@ class Connector:
             raise
         self.failing = False
         return stream, decoder
+
+
+def _is_refusal(error: Exception) -> TypeGuard[ProtocolError | StreamUntrustedError]:
+    """Whether the peer is too old or has another key, so that no further attempt can succeed."""
+    if isinstance(error, StreamUntrustedError):
+        return error.reason == "key"
+    return isinstance(error, ProtocolError) and error.reason == "release"
 
 
 def check_certificate(cluster: str, peer: NodeId, uris: Collection[str] | None) -> None:

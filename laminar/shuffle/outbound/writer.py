@@ -57,6 +57,7 @@ class Writer:
                     bytes_max -= len(buffers) * RECORD_BYTES  # each takes at least one TLS record
                     if session.scheduler.bytes_sent > bytes_max:
                         renew()
+                        return
                 else:
                     self.wakeup = wakeup = anyio.Event()
                     await wakeup.wait()

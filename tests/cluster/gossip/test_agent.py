@@ -63,12 +63,15 @@ async def test_one_seed_is_enough():
 
 
 @limited
-async def test_node_without_the_key_cannot_join():
+@pytest.mark.parametrize(("is_open", "reason"), [(False, "key"), (True, "unsealed")])
+async def test_node_without_the_key_cannot_join(is_open, reason):
     async with agents("a", "b", keyring=Keyring([KEY])) as (a, b):
         await eventually(lambda: states(b).get("a") is MemberState.ALIVE)
-        keyless = GossipAgent("c", "127.0.0.1:0", seeds=[a.local_addr], config=QUICK)
+        keyless = GossipAgent(
+            "c", "127.0.0.1:0", seeds=[a.local_addr], config=QUICK, allow_unauthenticated=is_open
+        )
         async with keyless:
-            await eventually(lambda: a.seal_statistics().refused.get("unsealed", 0) > 3)
+            await eventually(lambda: a.seal_statistics().refused.get(reason, 0) > 3)
             assert states(keyless) == {"c": MemberState.JOINING}
         assert "c" not in a.members()
 
@@ -351,7 +354,7 @@ async def test_wildcard_address_requires_advertise():
         async with GossipAgent("a", "0.0.0.0:0"):
             pass
     addr = free_addr()
-    async with GossipAgent("a", "0.0.0.0:0", advertise=addr) as agent:
+    async with GossipAgent("a", "0.0.0.0:0", advertise=addr, keyring=Keyring([KEY])) as agent:
         assert agent.members()["a"].addr == addr
 
 

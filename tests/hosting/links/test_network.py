@@ -33,18 +33,15 @@ def test_a_worker_reads_the_settings_that_its_host_wrote():
 @pytest.mark.parametrize(("given", "codec"), [("auto", "auto"), ("none", None), ("zstd", "zstd")])
 def test_the_options_reach_the_fabric(given, codec):
     network = WorkerNetwork(new_key(), options=NetworkOptions(given))
-    config = network.configure(ShuffleConfig(), "a")
-    assert config.tls is not None
-    assert config == ShuffleConfig(
-        keys=(bytes.fromhex(network.key),), tls=config.tls, compression=codec
-    )
+    config = network.configure(ShuffleConfig())
+    assert config == ShuffleConfig(keys=(bytes.fromhex(network.key),), compression=codec)
 
 
-@pytest.mark.parametrize(("encryption", "large_records"), [(True, True), ("tls-only", False)])
-def test_a_job_can_ask_for_the_records_of_tls(encryption, large_records):
+@pytest.mark.parametrize("encryption", [True, False, "tls-only"])
+def test_the_encryption_of_a_job_reaches_the_fabric(encryption):
     network = WorkerNetwork(new_key(), options=NetworkOptions(encryption=encryption))
-    tls = WorkerNetwork.read(io.BytesIO(network.encode())).configure(ShuffleConfig(), "a").tls
-    assert (repr(tls), tls.large_records) == ("MemoryTlsConfig()", large_records)
+    config = WorkerNetwork.read(io.BytesIO(network.encode())).configure(ShuffleConfig())
+    assert config.encryption == encryption
 
 
 @pytest.mark.parametrize(

@@ -183,7 +183,7 @@ async def test_unreachable_seeds_are_reported():
 @limited
 @pytest.mark.parametrize(
     ("keys", "message"),
-    [((OTHER,), "offers no matching key"), ((), "offers no key, but this node requires one")],
+    [((OTHER,), "has no matching key"), ((), "this node encrypts")],
 )
 async def test_key_mismatch_is_reported(keys, message):
     async with cluster("a", shuffle=ShuffleConfig(keys=(KEY,))) as (a,):

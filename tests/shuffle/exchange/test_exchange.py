@@ -130,7 +130,7 @@ async def test_local_rows_never_touch_a_socket():
         assert node.sender.statistics().peers.keys() == {"b"}
         assert node.sender.statistics().peers["b"].bytes_sent == 0
         assert node.spy.sent.keys() == {nodes["b"].receiver.local_addr}
-        assert sum(node.spy.sent.values()) < 300  # the Hello and the Open
+        assert sum(node.spy.sent.values()) < 400  # the handshake and the Open
 
 
 @pytest.mark.parametrize("kind", [pa.binary(), pa.binary_view(), pa.list_view(pa.binary())])

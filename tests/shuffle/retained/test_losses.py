@@ -231,7 +231,7 @@ def test_an_interrupt_is_not_replaced_by_an_engine(monkeypatch):
 
 def test_invalid_values_are_not_a_loss_that_a_retry_could_repair():
     midnight = pa.table({"t": pa.array([86_400], pa.int32()).view(pa.time32("s"))})
-    with members("ab") as (a, b), member("c", a.local_addr, validate="layout") as c:
+    with members("ac") as (a, c), member("b", a.local_addr, validate="full") as b:
         output = a.write_shuffle("s", midnight)
         with pytest.raises(laminar.ProtocolError, match="written with invalid Arrow data"):
             b.read_shuffle(output).read_all()
