@@ -8,7 +8,6 @@ From the root of the repository::
 
 from __future__ import annotations
 
-import secrets
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -42,9 +41,8 @@ def start_cluster() -> Client:
 
 def main(orders: Path, lineitem: Path) -> None:
     """Run the join on a local cluster, and print its result."""
-    key = secrets.token_bytes(32)
-    with start_cluster() as client, laminar.connect(node_config("driver", key)) as driver:
-        print(run_job(driver, key, partial(run, client), orders, lineitem))
+    with start_cluster() as client, laminar.connect(node_config("driver")) as driver:
+        print(run_job(driver, partial(run, client), orders, lineitem))
 
 
 if __name__ == "__main__":

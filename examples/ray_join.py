@@ -8,7 +8,6 @@ From the root of the repository::
 
 from __future__ import annotations
 
-import secrets
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -53,9 +52,8 @@ def start_cluster() -> AbstractContextManager[object]:
 
 def main(orders: Path, lineitem: Path) -> None:
     """Run the join on a local cluster, and print its result."""
-    key = secrets.token_bytes(32)
-    with start_cluster(), laminar.connect(node_config("driver", key)) as driver:
-        print(run_job(driver, key, run, orders, lineitem))
+    with start_cluster(), laminar.connect(node_config("driver")) as driver:
+        print(run_job(driver, run, orders, lineitem))
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ import polars as pl
 import pyarrow.parquet as pq
 
 import laminar
-from laminar import BlockingNode, NodeConfig, OutputLostError, ShuffleConfig, ShuffleOutput
+from laminar import BlockingNode, NodeConfig, OutputLostError, ShuffleOutput
 
 COLUMNS = {  # the key comes first
     "orders": ["o_orderkey", "o_orderpriority"],
@@ -25,17 +25,10 @@ COLUMNS = {  # the key comes first
 }
 GROUPS = ["o_orderpriority", "l_shipmode"]
 SPLITS, PARTITIONS, ATTEMPTS, TIMEOUT_S = 4, 8, 10, 120
-NODES: dict[Seed, BlockingNode] = {}
+NODES: dict[str, BlockingNode] = {}
 
 Run = Callable[[Sequence[Callable[[], Any]]], list[Any]]
 """Runs tasks on the workers, and returns the result or the ``OutputLostError`` of each."""
-
-
-class Seed(NamedTuple):
-    """What a worker needs to join the driver's cluster."""
-
-    address: str
-    key: bytes
 
 
 class Split(NamedTuple):
@@ -46,12 +39,12 @@ class Split(NamedTuple):
     number: int
 
 
-def node_config(name: str, key: bytes, *seeds: str) -> NodeConfig:
-    """Only nodes with the same key can fetch rows. On several machines, also set ``listen``."""
-    return NodeConfig(name, seeds=seeds, shuffle=ShuffleConfig(keys=(key,)))
+def node_config(name: str, *seeds: str) -> NodeConfig:
+    """Only this user's nodes can join. On several machines, set ``listen`` and ``keys_file``."""
+    return NodeConfig(name, seeds=seeds)
 
 
-def worker_node(seed: Seed) -> BlockingNode:
+def worker_node(seed: str) -> BlockingNode:
     """The node of this process, which must run one task at a time.
 
     It outlives the tasks, and leaves the cluster when the process exits.
@@ -59,12 +52,12 @@ def worker_node(seed: Seed) -> BlockingNode:
     if seed not in NODES:
         for earlier in [other for other, node in NODES.items() if not node.list_outputs()]:
             NODES.pop(earlier).__exit__(None, None, None)
-        config = node_config(f"worker-{uuid4().hex[:12]}", seed.key, seed.address)
+        config = node_config(f"worker-{uuid4().hex[:12]}", seed)
         NODES[seed] = laminar.connect(config).__enter__()
     return NODES[seed]
 
 
-def write(seed: Seed, job: str, split: Split) -> ShuffleOutput:
+def write(seed: str, job: str, split: Split) -> ShuffleOutput:
     """Task: partition a share of a table's row groups by the order key."""
     node, columns = worker_node(seed), COLUMNS[split.table]
     with pq.ParquetFile(split.path) as file:
@@ -73,7 +66,7 @@ def write(seed: Seed, job: str, split: Split) -> ShuffleOutput:
     return node.write_shuffle(split.table, rows, by=columns[0], partitions=PARTITIONS, owner=job)
 
 
-def join(seed: Seed, orders: list[ShuffleOutput], lineitem: list[ShuffleOutput]) -> pl.DataFrame:
+def join(seed: str, orders: list[ShuffleOutput], lineitem: list[ShuffleOutput]) -> pl.DataFrame:
     """Task: join and aggregate the partition that the handles select."""
     read = partial(worker_node(seed).read_shuffle, timeout_s=TIMEOUT_S)
     with read(lineitem) as left, read(orders) as right:
@@ -82,11 +75,9 @@ def join(seed: Seed, orders: list[ShuffleOutput], lineitem: list[ShuffleOutput])
     return joined.group_by(GROUPS).agg(pl.len(), pl.sum("l_quantity")).collect()
 
 
-def run_job(
-    driver: BlockingNode, key: bytes, run: Run, orders: Path, lineitem: Path
-) -> pl.DataFrame:
+def run_job(driver: BlockingNode, run: Run, orders: Path, lineitem: Path) -> pl.DataFrame:
     """Lines and quantity by order priority and ship mode. ``driver`` is only the gossip seed."""
-    seed, job = Seed(driver.local_addr, key), uuid4().hex
+    seed, job = driver.local_addr, uuid4().hex
     paths = {"orders": orders.absolute(), "lineitem": lineitem.absolute()}
     unwritten = [Split(*table, number) for table in paths.items() for number in range(SPLITS)]
     outputs: dict[Split, ShuffleOutput] = {}
@@ -95,7 +86,7 @@ def run_job(
     def share(table: str, partition: int) -> list[ShuffleOutput]:
         return [each.select(partition) for split, each in outputs.items() if split.table == table]
 
-    with laminar.connect(node_config(job, key, seed.address)):
+    with laminar.connect(node_config(job, seed)):
         for _ in range(ATTEMPTS):
             handles = run([partial(write, seed, job, split) for split in unwritten])
             outputs.update(zip(unwritten, handles, strict=True))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -81,14 +80,14 @@ def _plain(settings: Settings, rows: dict[str, Any]) -> Sample:
 
 def our_trial(settings: Settings, shape: Shape, inside: Sequence[str] = ()) -> Sample:
     """Write, merge and read one node's share. ``inside`` is a prefix for both commands."""
-    partitions, key = (shape.gib << 30) // TASK_BYTES, os.urandom(32).hex()
+    partitions = (shape.gib << 30) // TASK_BYTES
     job = {"outputs": partitions // shape.nodes, "partitions": partitions, "merges": shape.merges}
     with ExitStack() as stack:
         job |= {"scratch": str(settings.scratch), **_rows(settings)}
-        holder = Child("node_share:hold", settings.logs, inside=inside, key=key, **job)
+        holder = Child("node_share:hold", settings.logs, inside=inside, **job)
         stack.callback(holder.stop)
         held = holder.expect(TIMEOUT_SECONDS)
-        reader = Child("node_share:read", settings.logs, inside=inside, key=key, pid=holder.pid)
+        reader = Child("node_share:read", settings.logs, inside=inside, pid=holder.pid)
         stack.callback(reader.stop)
         reader.send(**held)
         read = reader.expect(TIMEOUT_SECONDS)

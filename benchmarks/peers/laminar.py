@@ -39,8 +39,11 @@ from laminar.wire.messages import ChannelMessage
 BATCH_ROWS = 65_536
 BARRIER_BATCH_ROWS = 1000
 BARRIER_CHANNEL = "rows"
-CONFIG = ShuffleConfig(keys=(b"shared by all of the benchmarks",))
-"""Authenticated peers, as in a job: both sides prove that they have the key."""
+CONFIG = ShuffleConfig(validate="layout")
+"""The default: peers prove that they have the user's key, and only the layout is validated.
+
+The setting is for releases up to 0.7, which would validate all values of a default peer.
+"""
 
 
 def _config(node: str, certificates: str | None) -> ShuffleConfig:

@@ -77,9 +77,9 @@ def check(rows: pa.Table, expected: list[int]) -> None:
         raise AssertionError(f"a partition has the count and sum {found}, not {expected}")
 
 
-def _node(name: str, key: str, *seeds: str) -> laminar.BlockingNode:
-    """With a key, as in a job, received values need no validation."""
-    shuffle = laminar.ShuffleConfig(keys=(bytes.fromhex(key),))
+def _node(name: str, *seeds: str) -> laminar.BlockingNode:
+    """Releases up to 0.7 would validate all values of a default peer."""
+    shuffle = laminar.ShuffleConfig(validate="layout")
     return laminar.connect(laminar.NodeConfig(name, seeds=seeds, shuffle=shuffle))
 
 
@@ -88,12 +88,12 @@ def _read_calls(pid: int) -> int:
 
 
 def hold(
-    link: Link, *, key: str, scratch: str, outputs: int, partitions: int, merges: bool, **rows: Any
+    link: Link, *, scratch: str, outputs: int, partitions: int, merges: bool, **rows: Any
 ) -> None:
     """Write and merge the outputs, report their cost and their handles, and serve them."""
     tasks = Tasks(partitions=partitions, **rows)
     storage = {"memory_limit": MEMORY_LIMIT, "spill_dir": scratch}
-    with _node("holder", key) as node:
+    with _node("holder") as node:
         handles, writing_s = tasks.write(node, outputs, **storage)
         started, calls = time.process_time(), _read_calls(os.getpid())
         if merges:
@@ -113,11 +113,11 @@ def hold(
         link.receive()
 
 
-def read(link: Link, *, key: str, pid: int) -> None:
+def read(link: Link, *, pid: int) -> None:
     """Read the sample that the holder, which has ``pid``, has reported."""
     held = link.receive()
     handles = pickle.loads(bytes.fromhex(held["handles"]))
-    with _node("reader", key, held["address"]) as node:
+    with _node("reader", held["address"]) as node:
         node.ready(2)
         node.read_shuffle(handles, 1).read_all()["key"].to_numpy()  # connects, and imports
         started, calls = time.process_time() + cpu_seconds(pid), _read_calls(pid)

@@ -53,9 +53,9 @@ def _task_runner(scheduler: str, scratch: str) -> Iterator[Any]:
 
 def _example(scheduler: str, tables: dict[str, str], scratch: str) -> Started:
     paths = {table: Path(path) for table, path in tables.items()}
-    config = node_config("driver", key := os.urandom(32))
+    config = node_config("driver")
     with _task_runner(scheduler, scratch) as run, laminar.connect(config) as driver:
-        yield lambda: run_job(driver, key, run, **paths).rows()
+        yield lambda: run_job(driver, run, **paths).rows()
 
 
 def _load(path: str, table: str, split: int) -> pa.Table:

@@ -130,10 +130,10 @@ print(child.exitcode, os.listdir("tmp"))
 def test_a_worker_of_the_join_example_exits(tmp_path):
     program = """
 import laminar
-from examples.tpch_join import Seed, node_config, worker_node
+from examples.tpch_join import node_config, worker_node
 
-with laminar.connect(node_config("driver", key := bytes(32))) as driver:
-    print(len(worker_node(Seed(driver.local_addr, key)).ready(2)))
+with laminar.connect(node_config("driver")) as driver:
+    print(len(worker_node(driver.local_addr).ready(2)))
 """
     assert output_of(program, tmp_path) == ["2"]
 

@@ -157,9 +157,9 @@ def join_with_a_kill(kind, folder, *tables):
         returned.extend(results)
         return results
 
-    config = tpch_join.node_config("driver", key := os.urandom(32))
+    config = tpch_join.node_config("driver")
     with cluster(kind) as (run, is_idle), laminar.connect(config) as driver:
-        result = tpch_join.run_job(driver, key, run_and_kill, *tables)
+        result = tpch_join.run_job(driver, run_and_kill, *tables)
         for each in returned:
             if isinstance(each, laminar.ShuffleOutput):
                 wait_for(partial(is_dropped, driver, each))
