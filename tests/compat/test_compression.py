@@ -31,7 +31,7 @@ def _slow_link(monkeypatch):
 async def test_the_previous_release_is_a_peer_with_every_setting():
     async with with_release_peer(PREVIOUS_RELEASE, ECHO) as (node, address, _):
         for compression in ("auto", "lz4", "zstd"):
-            config = replace(QUICK, compression=compression, keys=(KEY,))
+            config = replace(QUICK, compression=compression, keys=(KEY,), encryption=False)
             async with ShuffleSender(compression, config=config) as sender:
                 sender.register_peer("old", address)
                 await sender.send_to("old", Data(BATCH))
@@ -45,7 +45,7 @@ async def test_the_previous_release_is_a_peer_with_every_setting():
 @limited
 @pytest.mark.slow
 async def test_the_previous_release_replaces_a_peer_that_received_compressed_frames():
-    config = replace(QUICK, compression="auto", keys=(KEY,))
+    config = replace(QUICK, compression="auto", keys=(KEY,), encryption=False)
     async with (
         with_release_peer(PREVIOUS_RELEASE, ECHO) as (node, address, _),
         ShuffleSender("source", config=config) as sender,

@@ -97,7 +97,9 @@ async def play(sender, receiver):
 async def with_release_peer(commit, program, authority=None):
     """A current node, and a function that reads the next line from a peer of ``commit``."""
     old = release(commit)
-    config = replace(SMALL, keys=(KEY,), tls=authority and authority.certify("new"))
+    config = replace(
+        SMALL, keys=(KEY,), encryption=False, tls=authority and authority.certify("new")
+    )
     files = astuple(authority.certify("old"))[:3] if authority else ()
     async with AsyncExitStack() as stack:
         (node,) = (await cluster(stack, ["new"], config)).values()
@@ -186,7 +188,7 @@ async def test_an_older_release_is_refused_with_the_remedy_on_both_sides(commit,
 @pytest.mark.slow
 @limited
 async def test_a_key_rotation_of_the_previous_release_fails_and_keeps_the_key():
-    config = laminar.NodeConfig("new", shuffle=laminar.ShuffleConfig(keys=(KEY,)))
+    config = laminar.NodeConfig("new", shuffle=laminar.ShuffleConfig(keys=(KEY,), encryption=False))
     async with laminar.Node(config) as node:
         run = partial(release(PREVIOUS_RELEASE).run, "-c", ROTATES, node.local_addr)
         failure, primary = (await anyio.to_thread.run_sync(run)).splitlines()
