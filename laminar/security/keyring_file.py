@@ -27,7 +27,9 @@ from laminar.security.keyring import Keyring
 from laminar.support.durable import sync_folder
 from laminar.support.format_versions import check_header
 
-_HEADER: Final = "# The keys of a cluster: the first one encrypts, all decrypt. Keep them secret.\n"
+_HEADER: Final = (
+    b"# The keys of a cluster: the first one encrypts, all decrypt. Keep them secret.\n"
+)
 
 
 def load(path: str | Path) -> Keyring:
@@ -173,11 +175,11 @@ def _key(entry: str, where: str) -> bytes:
 
 def _write(path: Path, keyring: Keyring) -> None:
     """Create the file ``path`` exclusively, write the keyring and fsync it."""
-    lines = [b64encode(key).decode("ascii") + "\n" for key in keyring.keys]
+    lines = [b64encode(key) + b"\n" for key in keyring.keys]
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
-        with open(descriptor, "w", encoding="ascii") as file:
-            file.write(_HEADER + "".join(lines))
+        with open(descriptor, "wb") as file:
+            file.write(_HEADER + b"".join(lines))
             file.flush()
             os.fsync(file.fileno())
     except OSError:
