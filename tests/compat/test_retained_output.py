@@ -63,7 +63,7 @@ def nodes_with(commit):
         return getattr(retaining_peer, function)(node, *arguments)
 
     old = release(commit)
-    with member("new") as node:
+    with member("new", allow_unauthenticated=True) as node:
         command = [*old.python, retaining_peer.__file__, node.local_addr]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         with subprocess.Popen(command, env=old.environment, **pipes) as peer:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import laminar
+from laminar.security import keyring_file
 from tests.compat.releases import PREVIOUS_RELEASE, release
 from tests.node.voter_processes import VoterProcesses, wait_for
 
@@ -56,11 +57,17 @@ def check_rows(events):
         assert found == list(range(found[0], found[-1] + 1))
 
 
-@pytest.mark.parametrize("leader_first", [True, False])
-def test_no_write_is_lost_and_leadership_stays_exclusive(tmp_path, leader_first):
+@pytest.mark.parametrize(
+    ("leader_first", "settings", "upgrade_step"),
+    [(True, "", "--allow-unauthenticated"), (False, 'keys_file = "keys"', "--no-encryption")],
+)
+def test_no_write_is_lost_and_leadership_stays_exclusive(
+    tmp_path, leader_first, settings, upgrade_step
+):
+    keyring_file.create(tmp_path / "keys")
     shutil.copy(Path(__file__).with_name("voter.py"), tmp_path)
     (tmp_path / "journal").touch()
-    with closing(VoterProcesses(tmp_path)) as voters:
+    with closing(VoterProcesses(tmp_path, settings)) as voters:
         voters.start("abc", "--call=voter:main", release=release(PREVIOUS_RELEASE))
         wait_for_progress(tmp_path)
         old = list("abc")
@@ -70,7 +77,7 @@ def test_no_write_is_lost_and_leadership_stays_exclusive(tmp_path, leader_first)
             assert voters.get(name, "/statistics")["version"] != laminar.__version__
             old.remove(name)
             voters.stop(name)
-            voters.start(name, "--call=voter:main")
+            voters.start(name, "--call=voter:main", upgrade_step)
             wait_for_progress(tmp_path)
 
         def claim(name, key):
