@@ -8,14 +8,21 @@ from pathlib import Path
 from typing import cast
 
 from laminar.errors import ConfigError
+from laminar.support.access import is_planted, planted_message
 from laminar.support.option_names import spell
 from laminar.support.paths import COLLAPSED_URI, check_not_collapsed, is_uri, user_path
 
 
 def writable_place(given: str | os.PathLike[str], argument: str) -> str:
-    """Return ``given`` as an absolute path or a URI; see :func:`check_not_collapsed`."""
+    """Return ``given`` as an absolute path or a URI.
+
+    Raises ``ConfigError`` for a mangled URI, a connection string, or a stranger's path in ``/tmp``.
+    """
     check_not_collapsed(os.fspath(given), argument)
-    return user_path(given, argument)
+    place = user_path(given, argument)
+    if not is_uri(place) and is_planted(Path(place)):
+        raise ConfigError(f"cannot use {argument}: {planted_message(Path(place))}")
+    return place
 
 
 def check_not_stranded(given: str | os.PathLike[str], argument: str, base: Path = Path()) -> None:

@@ -47,33 +47,47 @@ def file_mode_in(folder: Path) -> int:
     return folder_mode_in(folder) & ANY_FILE
 
 
-def check_not_planted(folder: Path) -> None:
-    """Refuse a folder or link that a stranger has created in a place such as ``/tmp``."""
+def is_planted(path: Path) -> bool:
+    """Whether a stranger has created ``path`` in a place such as ``/tmp``, where anyone can."""
     try:
-        entry, parent = folder.lstat(), folder.parent.stat()
-    except (FileNotFoundError, NotADirectoryError):
-        return
+        entry, parent = path.lstat(), path.parent.stat()
+    except OSError:  # whoever uses the path reports that
+        return False
     if parent.st_mode & _LIKE_TMP != _LIKE_TMP or entry.st_uid in (0, parent.st_uid, os.geteuid()):
-        return
+        return False
     is_group_only = entry.st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP
     is_of_team = is_group_only and entry.st_gid in (os.getegid(), *os.getgroups())
-    if not is_of_team and not os.path.ismount(folder):
-        error = PermissionError(
-            f"another user has created {folder}, where anyone can: choose another folder, or "
-            "share it through a group"
-        )
+    return not is_of_team and not os.path.ismount(path)
+
+
+def planted_message(path: Path) -> str:
+    """Why a path is refused if it :func:`is_planted`."""
+    return (
+        f"another user has created {path}, where anyone can: choose another name, or share it "
+        "through a group"
+    )
+
+
+def check_not_planted(folder: Path) -> None:
+    """Refuse a folder or link that :func:`is_planted`."""
+    if is_planted(folder):
+        error = PermissionError(planted_message(folder))
         error.strerror = str(error)  # with an error number, callers would show that number's text
         raise error
 
 
 def copy_access(existing: Path, replacement: Path) -> None:
-    """Give the folder that will replace ``existing`` its group, mode and access control lists."""
+    """Give the folder that will replace ``existing`` its group, mode and access control lists.
+
+    Root also gives it the owner, whom a private mode would otherwise lock out.
+    """
     old, new = existing.stat(), replacement.stat()
-    if (old.st_mode, old.st_gid) == (new.st_mode, new.st_gid):
+    owner = old.st_uid if os.geteuid() == 0 else new.st_uid
+    if (old.st_mode, owner, old.st_gid) == (new.st_mode, new.st_uid, new.st_gid):
         return
     mode = stat.S_IMODE(old.st_mode) | stat.S_IRWXU
     with suppress(OSError):  # the user may not be in that group
-        os.chown(replacement, -1, old.st_gid)
+        os.chown(replacement, owner, old.st_gid)
     if replacement.stat().st_gid != old.st_gid:  # another group gets no more than others had
         mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
     try:

@@ -14,6 +14,7 @@ from laminar import flow
 from laminar.batch.worker.environment import usable_spill_dirs
 from laminar.cli.commands import metadata_recovery
 from laminar.errors import StoreError
+from laminar.io.commit.hidden_folders import HiddenFolders
 from laminar.io.commit.output_folder import Staging
 from laminar.io.naming import MANIFEST
 from laminar.io.write.block_files import block_folder
@@ -107,26 +108,39 @@ def test_other_own_files_are_private(umask):
 
 
 @pytest.mark.parametrize(
-    ("bits", "name", "is_private"),
+    ("bits", "name", "staged"),
     [
-        (0o755, "out", True),
-        (0o1777, "out", True),
-        (0o755, "day=1", False),  # readers of the parent list its hidden folders
-        (0o2775, "out", False),
+        (0o755, "out", 0o700),
+        (0o1777, "out", 0o700),
+        (0o755, "day=1", 0o777),  # readers of the parent list its hidden folders
+        (0o2775, "out", 0o770),
     ],
 )
-def test_staging_is_private_unless_others_list_it(bits, name, is_private, umask):
+@pytest.mark.parametrize("exists", [False, True])
+def test_staging_is_private_unless_others_list_it(bits, name, staged, exists, umask):
     out = folder("lake", bits) / name
+    if exists:
+        folder(out, bits & stat.S_ISGID | 0o755)
+        umask = 0o022
     with Staging(out, "0a1b2c3d", overwrite=False) as staging:
         staging.save(b"manifest")
-        assert mode(staging.place) & 0o777 == (0o700 if is_private else 0o777 & ~umask)
-        assert mode(staging.place / MANIFEST) == (0o660 & ~umask if bits == 0o2775 else 0o600)
+        assert mode(staging.place) & 0o777 == staged & ~umask
+        assert mode(staging.place / MANIFEST) & ~0o020 == (0o640 if bits == 0o2775 else 0o600)
         staging.publish()
     assert mode(out) & 0o777 == 0o777 & ~umask
 
 
+def output(path):
+    with Staging(path, "0a1b2c3d", overwrite=True):
+        yield
+
+
+def sink(path):
+    yield flow.parquet(path)
+
+
 @as_root
-@OWN_FILES
+@pytest.mark.parametrize("write", [store, stored_shuffle, replica, staged_input, output, sink])
 @pytest.mark.parametrize("is_link", [False, True])
 def test_a_folder_that_a_stranger_has_planted_is_refused(write, is_link, tmp_path):
     planted, target = folder(tmp_path / "tmp", 0o1777) / "own", folder(tmp_path / "target", 0o777)
@@ -144,6 +158,25 @@ def test_the_folder_of_a_shuffle_is_not_adopted_from_a_stranger(tmp_path):
     os.chown(next(shared.iterdir()), STRANGER, STRANGER)
     with pytest.raises(StoreError, match="another user has created"):
         laminar.write_shuffle("s", ROWS, store=shared)
+
+
+@as_root
+def test_the_staging_folder_of_a_stranger_is_not_resumed(tmp_path):
+    out = folder(tmp_path / "tmp", 0o1777) / "out"
+    with Staging(out, "0a1b2c3d", overwrite=False, resume=True) as killed:
+        killed.save(b"manifest")
+    assert HiddenFolders(out).resumable(resume=True) == killed.place
+    os.chown(killed.place, STRANGER, STRANGER)
+    assert HiddenFolders(out).resumable(resume=True) is None
+
+
+@as_root
+def test_an_output_that_root_replaces_keeps_its_owner(tmp_path):
+    out = folder(tmp_path / "out", 0o700)
+    os.chown(out, STRANGER, STRANGER)
+    with Staging(out, "0a1b2c3d", overwrite=True) as staging:
+        staging.publish()
+    assert (out.stat().st_uid, mode(out)) == (STRANGER, 0o700)
 
 
 @as_root

@@ -27,6 +27,7 @@ from laminar.errors import OutputError
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import rename
 from laminar.io.naming import MANIFEST, STAGED, hidden_name, hidden_pid, partition_of
+from laminar.support.access import is_planted
 from laminar.support.durable import sync_folder
 
 _log = logging.getLogger(__name__)
@@ -141,8 +142,9 @@ class HiddenFolders:
 
     def _with_role(self, role: str) -> Iterator[Path]:
         for name in os.listdir(self.parent):
-            if hidden_pid(name, self._stem, role) is not None:
-                yield self.parent / name
+            path = self.parent / name
+            if hidden_pid(name, self._stem, role) is not None and not is_planted(path):
+                yield path
 
     def _abandoned(self, role: str, *, trusts_lock: bool) -> Iterator[Path]:
         for path in self._with_role(role):

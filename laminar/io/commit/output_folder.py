@@ -37,7 +37,13 @@ from laminar.io.commit.hidden_folders import (
 from laminar.io.commit.replacement import Removal
 from laminar.io.naming import IN_A_TABLE, LOCK, MANIFEST, PENDING, STAGED, is_values, marker_names
 from laminar.io.target import File
-from laminar.support.access import PRIVATE_FOLDER, copy_access, file_mode_in, folder_mode_in
+from laminar.support.access import (
+    PRIVATE_FOLDER,
+    check_not_planted,
+    copy_access,
+    file_mode_in,
+    folder_mode_in,
+)
 from laminar.support.durable import replace_file, sync_folder
 from laminar.support.option_names import spell
 
@@ -329,6 +335,7 @@ class Staging:
 
     def _check_output(self) -> None:
         with outputs.failing("access", self._display_name):
+            check_not_planted(self._display_name)
             if self._belongs_to_table or not self._out.exists():
                 return
             names = [entry.name for entry in outputs.entries(self._out)]
@@ -387,19 +394,19 @@ class Staging:
         self._folders.remove_abandoned(resume=self._resume)
 
     def _make_new_folder(self) -> None:
-        """It is private until the commit, unless it is in or for a folder that others use.
+        """Until the commit, it is open only to those who share the output or its parent.
 
-        A reader that lists hidden folders, as pyarrow does, fails on one that it cannot enter.
+        Inside an output it is as open as the results, because a reader that lists hidden folders,
+        as pyarrow does, fails on one that it cannot enter.
         """
         is_of_table = self._for_table or self._belongs_to_table
         is_in_output = self._folders.is_inside or is_of_table or is_values(self._out.name)
         existing = filter(Path.exists, (self._out, self._out.parent))
-        if not is_in_output and set(map(folder_mode_in, existing)) == {PRIVATE_FOLDER}:
-            self.place.mkdir(PRIVATE_FOLDER)
-            return
-        self.place.mkdir()
-        if self._out.exists():
+        mode = 0o777 if is_in_output else max(map(folder_mode_in, existing))
+        self.place.mkdir(mode)
+        if mode != PRIVATE_FOLDER and self._out.exists():
             copy_access(self._out, self.place)
+            self.place.chmod(self.place.stat().st_mode & (mode | stat.S_ISGID))
 
 
 @contextmanager
