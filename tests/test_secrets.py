@@ -86,7 +86,11 @@ def command(*words):
 DESCRIPTIONS = {
     "inputs": [flow.files, lambda text: flow.files(["in.csv", text])],
     "path": [flow.folder, flow.parquet, flow.delta, lambda text: flow.delta(text, key="id")],
-    "url": [lambda text: flow.database(text, "t")],
+    "url": [
+        lambda text: flow.database(text, "t"),
+        lambda _: flow.database(f"postgresql://app:{MARK}%b4@{HOST}/shop", "t"),
+    ],
+    "seeds": [lambda _: laminar.NodeConfig("a", seeds=(f"user:{MARK}@{HOST}",))],
     "rejected": [
         lambda text: flow.database("shop.db", "t", rejected=text),
         lambda text: flow.delta("out", key="id", rejected=text),
@@ -240,6 +244,11 @@ def test_every_option_that_may_take_a_secret_is_tested():
         "127.0.0.1:5432/shop",
         "service=shop",
         "Data Source=shop.db",
+        f"user=app pass={MARK} db=shop.db",
+        f"app/{MARK}@shop.db",
+        f"postgresql%3A%2F%2Fapp%3A{MARK}%40localhost%2Fshop",
+        f"/var/run/postgresql:5432:shop:app:{MARK}",
+        "${DATABASE_URL}",
         "Server=127.0.0.1;Database=shop.db",
     ],
 )
@@ -251,7 +260,7 @@ def test_a_connection_string_is_no_sqlite_file(text):
 
 @pytest.mark.parametrize(
     "path",
-    ["shop", "my shop.db", "day=1/shop.db", "ada@example.org.sqlite3", "runs/10:00/a.db", "./a=b"],
+    ["shop", "my shop.db", "day=1/shop.db", "./ada@example.org.db", "/runs/10:00.db", "./a=b"],
 )
 def test_an_unusual_path_is_a_sqlite_file(path):
     assert flow.database(path, "t").table.path == os.path.abspath(path)
@@ -262,6 +271,11 @@ def test_an_unusual_path_is_a_sqlite_file(path):
 )
 def test_an_unusual_path_is_a_folder(path):
     assert flow.parquet(path).path == os.path.abspath(path)
+
+
+@pytest.mark.parametrize("uri", ["s3://lake/R&D_key=1/x", "s3://lake/team;api_key=1/x"])
+def test_the_name_of_an_object_may_look_like_a_setting(uri):
+    assert flow.parquet(uri).path == uri
 
 
 @pytest.mark.parametrize(

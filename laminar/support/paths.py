@@ -92,8 +92,10 @@ def check_not_collapsed(name: str, argument: str) -> None:
 def is_connection_string(name: str) -> bool:
     """Whether ``name`` may have a secret, and is not a URI from which that can be removed."""
     public = without_secrets(name)
+    if _STORAGE_URI.match(name):  # the names of objects can have any punctuation
+        return _SECRET_SETTING.search("".join(public.partition("?")[1:])) is not None
     if _SECRET_SETTING.search(public):
         return True
     if is_uri(name):
-        return "@" in public and not _STORAGE_URI.match(name)
+        return "@" in public
     return public != name or _CONNECTION_STRING.match(name) is not None

@@ -331,7 +331,7 @@ def _parsed(url: str) -> dict[str, Any]:
             "the PostgreSQL URL is ambiguous: in its user, password and options, write @ as %40, "
             "/ as %2F and ? as %3F"
         )
-    with suppress(psycopg.Error):  # its message quotes the URL
+    with suppress(psycopg.Error, UnicodeDecodeError):  # they quote the URL or its password
         settings = conninfo_to_dict(url)
         if not any("password=" in str(settings[name]) for name in settings.keys() - {"password"}):
             return settings

@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 import pyarrow as pa
 
 from laminar.config.arguments import checks_arguments
+from laminar.config.places import writable_place
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.staging.changes import ChangeColumns
@@ -20,7 +21,7 @@ from laminar.flow.staging.databases.table import SqlTable
 from laminar.flow.staging.rejections import rejected_folder, write_rows
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.support.extras import missing_extra
-from laminar.support.paths import is_connection_string, user_path
+from laminar.support.paths import is_connection_string
 
 _POSTGRES: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 _SQLITE: Final = "sqlite:///"
@@ -31,6 +32,11 @@ _NOT_A_PATH: Final = re.compile(
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
 """A relative path with the punctuation of a connection string needs the suffix of a database."""
+_NOT_A_NEW_FILE: Final = re.compile(
+    r"(?!\./) (.*/)? [^/]* ( [;=@$] | (?<!\d): | :(?!\d) | %[0-9A-Fa-f]{2} ) [^/]* $",
+    re.VERBOSE | re.DOTALL,
+)
+"""With that punctuation in its name, other than in a time, a file must exist or start with ./"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,11 +108,12 @@ def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -
             raise missing_extra("a PostgreSQL sink", "postgres", error) from error
         return PostgresTable(f"postgresql://{url[scheme.end() :]}", names, changes)
     path = url.removeprefix(_SQLITE)
-    if _NOT_A_PATH.search(path) or is_connection_string(path):
+    is_doubtful = _NOT_A_NEW_FILE.match(path) and not os.path.exists(os.path.expanduser(path))
+    if is_doubtful or _NOT_A_PATH.search(path) or is_connection_string(path):
         raise ConfigError(  # the text may have a password, so it is not shown
             "url must be postgresql://USER:PASSWORD@HOST/DATABASE, or the path of a SQLite file; "
-            "start a path with ./ if it has one of : ; = @"
+            "if that has one of : ; = @ $ %, start it with ./ or create an absolute one first"
         )
     from laminar.flow.staging.databases.sqlite import SqliteTable
 
-    return SqliteTable(user_path(path), names, changes)
+    return SqliteTable(writable_place(path, "url"), names, changes)
