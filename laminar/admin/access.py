@@ -27,7 +27,6 @@ class Challenge:
 
     nonce: str
     proofs: tuple[str, ...]
-    has_configured_keys: bool
 
     def token(self, keys: Sequence[bytes], addr: str) -> str | None:
         """The token, if the server has proved one of ``keys`` at the numeric address ``addr``."""
@@ -62,7 +61,7 @@ class Access:
     def challenge(self, addr: str, *, is_local: bool) -> Challenge:
         """The challenge for a request to ``addr``. The user's key serves only this machine."""
         proofs = (_proof(key, self._nonce, addr) for key in self._keys(of_user=is_local))
-        return Challenge(self._nonce, tuple(proofs), self._configured is not None)
+        return Challenge(self._nonce, tuple(proofs))
 
     def accepts(self, token: str) -> bool:
         """Whether ``token`` is valid now.

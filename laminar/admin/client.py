@@ -14,6 +14,7 @@ from laminar.admin.access import Challenge
 from laminar.errors import (
     AdminRefusedError,
     ClosedError,
+    ConfigError,
     PeerLostError,
     PeerUnreachableError,
     ProtocolError,
@@ -53,8 +54,7 @@ class AdminClient:
     ) -> None:
         """``addr`` is ``host:port``.
 
-        Without a ``token``, the client derives one from ``keyring``. It uses the user's key instead
-        if either side has no configured keys.
+        Without a ``token``, the client derives one from ``keyring``, or else from the user's key.
 
         Raises :class:`~laminar.errors.ConfigError` when ``addr`` is not of that form.
         """
@@ -88,7 +88,11 @@ class AdminClient:
         """Return a token that the server accepts."""
         await self.download("/")
         if self._token is None:
-            raise _unexpected_response("it asks for no token, or is of an earlier release")
+            raise ProtocolError(
+                "admin",
+                f"the server at {self.addr} asks for no token, so it cannot prove the key: use "
+                "the admin server of a node of Laminar 0.8 or later",
+            )
         return self._token
 
     async def get(self, path: str, **parameters: str) -> Any:
@@ -166,17 +170,22 @@ class AdminClient:
             challenge = msgspec.convert(refusal.answer.get("challenge"), Challenge)
         except msgspec.ValidationError:
             raise refusal from None
-        keyring = (self._keyring if challenge.has_configured_keys else None) or user_keyring()
+        keys = () if self._keyring is None else self._keyring.keys
+        try:
+            keys += user_keyring().keys
+        except ConfigError:
+            if not keys:  # otherwise it also runs on a read-only file system
+                raise
         for _, (ip, port, *_) in await resolve(self.addr):
             addr = format_addr(_DIALLED_FOR_WILDCARD.get(ip, ip), port)
-            if token := challenge.token(keyring.keys, addr):
+            if token := challenge.token(keys, addr):
                 self._target, self._token = addr, token
                 return
-        used = "the given keys" if keyring is self._keyring else "this user's key"
+        used = "this user's key" if self._keyring is None else "the given keys"
         raise AdminRefusedError(
             401,
             f"the server at {self.addr} does not share {used}: pass the node's keys with --keys, "
-            "--config or LAMINAR_KEYS_FILE, or run this command without keys as the server's user "
+            "--config or LAMINAR_KEYS_FILE, or run this command as the server's user "
             "on its machine. Through a forwarded port, pass --token-file with the result of "
             "`laminar keys token`",
             refusal.answer,

@@ -148,8 +148,9 @@ async def test_a_node_admits_its_user_and_every_key_of_its_ring(become_another_u
     async with Node(keyed(OLD, NEW)) as node:
         addr, link = node.admin_addr, node.admin_url
         assert await is_admitted(addr)
-        assert not await is_admitted(addr, keyring=Keyring([OTHER]))
+        assert await is_admitted(addr, keyring=Keyring([OTHER]))
         become_another_user()
+        assert not await is_admitted(addr, keyring=Keyring([OTHER]))
         assert not await is_admitted(addr)
         for keys in ([OLD], [NEW], [OTHER, NEW]):
             assert await is_admitted(addr, keyring=Keyring(keys))
