@@ -46,7 +46,8 @@ def load(path: str | Path) -> Keyring:
             keys.append(_key(entry, f"{path}, line {number}"))
     if not keys:
         raise ConfigError(
-            f"{path} is not a keyring: it contains no key; create one with `laminar keys new FILE`"
+            f"{path} is not a keyring: it contains no key; delete it, and create one with "
+            f"`laminar keys new {path}`"
         )
     try:
         return Keyring(keys)

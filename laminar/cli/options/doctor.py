@@ -59,7 +59,7 @@ def register(add: Adder) -> None:
         metavar="HOST:PORT",
         help="address that nodes connect back to (default: --listen)",
     )
-    back("--allow-unauthenticated", action="store_true", help="listen beyond loopback without keys")
+    back("--allow-unauthenticated", action="store_true", help="use no key, like the nodes")
 
 
 def _expected(text: str) -> int | frozenset[str]:

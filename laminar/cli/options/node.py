@@ -41,8 +41,7 @@ def register(add: Adder) -> None:
     node.add_argument(
         "--allow-unauthenticated",
         action="store_true",
-        help="allow a non-loopback --listen address without keys or TLS; anyone who can connect "
-        "can join",
+        help="use no key, on any --listen address; anyone can join, and all nodes must set it",
     )
     node.add_argument(
         "--call", metavar="MODULE:FUNCTION", help="run `await FUNCTION(node)` until it returns"

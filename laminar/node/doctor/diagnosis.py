@@ -117,7 +117,10 @@ ADVICE: Final = {
         "address"
     ),
     "cluster": "use the same --cluster on both sides",
-    "key": "use the same --keys file on both sides (`laminar keys show FILE` lists the key ids)",
+    "key": (
+        "use the same --keys file on both sides (`laminar keys show FILE` lists the key ids), or "
+        "without keys the same user and --allow-unauthenticated"
+    ),
     "certificate": (
         "each certificate must be signed by a CA that the other side trusts, and name its node "
         "(set --id to match the doctor's certificate)"

@@ -37,7 +37,11 @@ def test_ids_are_shown_and_never_keys(tmp_path, capsys):
     ("text", "mode", "message"),
     [
         ("nonsense!", 0o600, "line 1"),
-        ("", 0o600, "not a keyring: it contains no key; create one with `laminar keys new"),
+        (
+            "",
+            0o600,
+            "it contains no key; delete it, and create one with `laminar keys new",
+        ),
         ("# nothing\n", 0o600, "it contains no key"),
         ("", 0o644, "chmod 600"),
     ],
