@@ -20,6 +20,7 @@ LIMITS = [
         "tls",
         "allow_unauthenticated",
         "compression",
+        "encryption",
         "validate",
         "shorten_switch_interval",
     }
@@ -136,11 +137,13 @@ def test_a_key_is_never_shown():
 @pytest.mark.parametrize(
     ("settings", "values"),
     [
-        ({}, True),
+        ({}, False),
+        ({"allow_unauthenticated": True}, True),
+        ({"allow_unauthenticated": True, "keys": (SECRET,)}, False),
         ({"keys": (SECRET,)}, False),
         ({"tls": TlsConfig("cert.pem", "key.pem", "ca.pem")}, False),
         ({"keys": (SECRET,), "validate": "full"}, True),
-        ({"validate": "layout"}, False),
+        ({"allow_unauthenticated": True, "validate": "layout"}, False),
     ],
     ids=str,
 )

@@ -38,12 +38,16 @@ def test_expect_takes_a_count_or_node_ids(text, expected):
 
 
 @pytest.mark.parametrize("gossips", [True, False])
-def test_json_has_the_verdicts_and_the_view_of_each_node(gossips, tmp_path, capsys):
-    addr, shuffle = free_addr(), laminar.ShuffleConfig(cluster="blue")
+@pytest.mark.parametrize("is_open", [True, False])
+def test_json_has_the_verdicts_and_the_view_of_each_node(gossips, is_open, tmp_path, capsys):
+    addr, shuffle = (
+        free_addr(),
+        laminar.ShuffleConfig(cluster="blue", allow_unauthenticated=is_open),
+    )
     config = NodeConfig("a", addr, shuffle=shuffle, peers={} if gossips else {"a": addr})
     file = tmp_path / "node.toml"
     file.write_text(f'seeds = ["{addr}"]' if gossips else f'peers = {{a = "{addr}"}}')
-    flags = ["--cluster=blue", "--listen=127.0.0.1:0", "--allow-unauthenticated"]
+    flags = ["--cluster=blue", "--listen=127.0.0.1:0", *["--allow-unauthenticated"] * is_open]
     with laminar.connect(config):
         assert main(["doctor", f"--config={file}", "--json", *flags]) == 0
     found = json.loads(capsys.readouterr().out)
