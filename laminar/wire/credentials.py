@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from laminar.config import ShuffleConfig
 from laminar.config.shuffle import ENCRYPTION_REMEDY, TLS_ONLY
+from laminar.errors import StreamUntrustedError
+from laminar.net.address import reaches_beyond_loopback
 from laminar.net.certificates import Certificates, ContextSource
-from laminar.net.stream import Network
+from laminar.net.stream import ByteStream, Listener, Network, remote_addr
 from laminar.net.tcp import TcpNetwork
 from laminar.net.tls import TlsNetwork, TlsSettings
 from laminar.security.keyring import Keyring
@@ -32,6 +34,27 @@ def keyring_of(
     return None if config.tls or config.allow_unauthenticated else default_keyring(network)
 
 
+class _LoopbackNetwork:
+    """Ends a connection to another address before the user's key could admit rows to it."""
+
+    def __init__(self, inner: Network) -> None:
+        self._inner = inner
+
+    async def connect(self, addr: str) -> ByteStream:
+        stream = await self._inner.connect(addr)
+        if reaches_beyond_loopback(remote_addr(stream)):  # unlike `addr`, this is never a name
+            stream.close()
+            raise StreamUntrustedError(
+                "key",
+                f"{addr} is not a loopback address, and the key of this user is valid only there: "
+                "configure keys, or set allow_unauthenticated on all nodes of a trusted network",
+            )
+        return stream
+
+    async def listen(self, addr: str) -> Listener:
+        return await self._inner.listen(addr)
+
+
 class Credentials:
     """Raises :class:`~laminar.errors.ConfigError` if the keys or certificates cannot be loaded."""
 
@@ -43,6 +66,8 @@ class Credentials:
         """Whether they are valid on loopback only."""
         self.network: Network = network or TcpNetwork()
         """Encrypts if there are certificates or configured keys."""
+        if self.is_local:
+            self.network = _LoopbackNetwork(self.network)
         self._files = None if config.tls is None else Certificates(config.tls)
         certificates: ContextSource | None = self._files
         if certificates is None and keyring is not None and config.encryption and not self.is_local:

@@ -11,12 +11,12 @@ from types import SimpleNamespace
 import pytest
 
 from laminar import Node, NodeConfig, ShuffleReceiver, ShuffleSender
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, HandshakeRefusedError
 from laminar.security import user_key
 from laminar.security.user_key import user_keyring
 from laminar.testing.datagram_network import SimulatedDatagrams
 from laminar.testing.datagrams import DatagramFaults, DatagramWeather
-from laminar.testing.network import SimulatedNetwork
+from laminar.testing.network import USER_KEY, SimulatedNetwork
 from laminar.testing.simulation import simulate
 from laminar.wire.messages import End
 
@@ -120,6 +120,25 @@ async def test_a_simulated_network_touches_no_file(places):
     async with Node(NodeConfig("c", "c:1"), network=network.host("c"), datagram_network=datagrams):
         pass
     assert not any(map(Path.exists, places))
+
+
+async def test_the_key_of_the_user_sends_no_rows_to_another_machine(places):
+    network = SimulatedNetwork(Random(0))
+
+    async def connect_through_a_forwarded_port(addr):
+        stream = await network.host("a").connect(addr)
+        stream.remote_addr = "192.0.2.1:1"
+        return stream
+
+    sending = SimpleNamespace(connect=connect_through_a_forwarded_port, user_key=USER_KEY)
+    async with (
+        ShuffleReceiver.bind("b", "b:1", network=network.host("b")) as receiver,
+        ShuffleSender("a", network=sending) as sender,
+    ):
+        sender.register_peer("b", receiver.local_addr)
+        await sender.send_to("b", End())
+        with pytest.raises(HandshakeRefusedError, match="not a loopback address"):
+            await sender.flush()
 
 
 def test_a_simulation_touches_no_file_even_if_it_wraps_its_network(places):

@@ -126,7 +126,8 @@ class GossipAgent(AsyncOnly):
             clock = thread_clock() if isinstance(sock, UdpSocket) else anyio.current_time
             self._core = shared = SharedCore(self._make_core(sock.local_addr, clock()), clock)
             if isinstance(self.keyring, UserKeyring) and reaches_beyond_loopback(sock.local_addr):
-                raise loopback_only(self._listen, self._node, "set keys_file or shuffle.keys")
+                remedy = "set keys_file or shuffle.keys (for a GossipAgent, pass a keyring)"
+                raise loopback_only(self._listen, self._node, remedy)
             self._kv = GossipKv(shared, self._dispatch_events)
             with shared as core:
                 core.set_seeds(self._seeds, clock())
