@@ -19,6 +19,9 @@ from laminar.testing.faults import Fault, Faults
 from laminar.testing.pipe import Pipe
 from laminar.testing.trace import TraceValue
 
+_TLS_HANDSHAKE = 22
+"""The first byte that each side of a TLS connection sends (RFC 8446, 5.1)."""
+
 
 class _Network(Protocol):
     """What a connection needs of :class:`~laminar.testing.network.SimulatedNetwork`."""
@@ -61,6 +64,8 @@ class SimulatedStream:
         """The connection is reset after this many bytes, counting both directions."""
         self.closed = False
         self._finished = False
+        self._is_encrypted = False
+        """Ciphertext differs in every run, so the trace has only its sizes."""
         self._receiving = Wakeup()
         self._sending = Wakeup()
 
@@ -163,8 +168,10 @@ class SimulatedStream:
             # Sending to a closed end causes a reset after one round trip.
             self.incoming.reset(now + 2 * network.faults.delay_s)
         left = self.reset_after - self.outgoing.sent - self.incoming.sent
+        if not self.outgoing.sent:
+            self._is_encrypted = data[0] == _TLS_HANDSHAKE
         size = self.outgoing.push(data[: max(1, int(min(left, len(data))))], now)
-        network.trace("send", self.name, size, zlib.crc32(data[:size]))
+        network.trace("send", self.name, size, 0 if self._is_encrypted else zlib.crc32(data[:size]))
         self.peer.wake()
         if size >= left:
             self._break(now)

@@ -7,6 +7,7 @@ import anyio
 import pytest
 from anyio.lowlevel import checkpoint
 
+from laminar import Barrier, CheckpointBarrier, ShuffleConfig, ShuffleReceiver, ShuffleSender
 from laminar.testing.simulation import SimulationHungError, simulate
 
 
@@ -33,6 +34,21 @@ def test_a_run_is_determined_by_its_seed():
     assert first == second
     assert first.result != other.result
     assert first.digest != other.digest
+
+
+def test_an_encrypted_run_is_determined_by_its_seed():
+    async def scenario(simulation):
+        host, config = simulation.network.host, ShuffleConfig(keys=(bytes(32),))
+        options = {"config": config, "rng": simulation.rng, "incarnation": 1}
+        async with (
+            ShuffleReceiver("b", "b:1", network=host("b"), **options) as receiver,
+            ShuffleSender("a", network=host("a"), **options) as sender,
+        ):
+            sender.register_peer("b", receiver.local_addr)
+            await sender.send_to("b", Barrier(CheckpointBarrier(1)))
+            return await receiver.recv()
+
+    assert simulate(7, scenario) == simulate(7, scenario)
 
 
 def test_sleep_advances_virtual_time():
