@@ -77,17 +77,13 @@ def check_not_planted(folder: Path) -> None:
 
 
 def copy_access(existing: Path, replacement: Path) -> None:
-    """Give the folder that will replace ``existing`` its group, mode and access control lists.
-
-    Root also gives it the owner, whom a private mode would otherwise lock out.
-    """
+    """Give the folder that will replace ``existing`` its group, mode and access control lists."""
     old, new = existing.stat(), replacement.stat()
-    owner = old.st_uid if os.geteuid() == 0 else new.st_uid
-    if (old.st_mode, owner, old.st_gid) == (new.st_mode, new.st_uid, new.st_gid):
+    if (old.st_mode, old.st_gid) == (new.st_mode, new.st_gid):
         return
     mode = stat.S_IMODE(old.st_mode) | stat.S_IRWXU
     with suppress(OSError):  # the user may not be in that group
-        os.chown(replacement, owner, old.st_gid)
+        os.chown(replacement, -1, old.st_gid)
     if replacement.stat().st_gid != old.st_gid:  # another group gets no more than others had
         mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
     try:
@@ -97,3 +93,9 @@ def copy_access(existing: Path, replacement: Path) -> None:
     except PermissionError:
         if new.st_uid == os.geteuid():  # else a teammate has created it, and it is shared already
             raise
+
+
+def copy_owner(existing: Path, replacement: Path) -> None:
+    """Keep the owner, whom a private mode would otherwise lock out. Only root can do so."""
+    with suppress(PermissionError):
+        os.chown(replacement, existing.stat().st_uid, -1)

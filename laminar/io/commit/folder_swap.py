@@ -16,7 +16,7 @@ from pathlib import Path
 from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import exchange, link, rename
 from laminar.io.naming import MANIFEST, UNFINISHED
-from laminar.support.access import copy_access
+from laminar.support.access import copy_access, copy_owner
 from laminar.support.durable import sync_folder
 
 
@@ -106,11 +106,12 @@ def _keep_files(source: Path, target: Path, folder: Path, dropped: Container[str
 
 
 def _keep_access(out: Path, staging: Path) -> None:
-    """A folder of the output keeps its mode, although a staged one takes its place."""
+    """A folder of the output keeps its mode and owner, although a staged one takes its place."""
     for folder, _, _ in os.walk(staging):
         existing = out / os.path.relpath(folder, staging)
         if existing.is_dir():
             copy_access(existing, Path(folder))
+            copy_owner(existing, Path(folder))
 
 
 def move_up(staging: Path, out: Path, old: Path) -> None:
