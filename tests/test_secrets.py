@@ -102,6 +102,8 @@ DESCRIPTIONS = {
     "function": [
         lambda _: flow.for_each_batch(partial(print, LAKE)),
         lambda _: flow.batches(partial(print, LAKE)),
+        lambda _: flow.for_each_batch(partial(print, password=MARK)),
+        lambda _: flow.read(SOURCE).map(partial(print, MARK)).write(flow.parquet("out")),
     ],
     "waiting": [lambda text: kafka.sink(HOST, "t", waiting=text)],
     "settings": [
@@ -249,6 +251,12 @@ def test_every_option_that_may_take_a_secret_is_tested():
         f"postgresql%3A%2F%2Fapp%3A{MARK}%40localhost%2Fshop",
         f"/var/run/postgresql:5432:shop:app:{MARK}",
         "${DATABASE_URL}",
+        "Data Source=./shop.db",
+        "database=shop.db",
+        "Filename=/var/lib/shop.db",
+        f"user=app,password={MARK},path=data/shop.db",
+        f"app/{MARK}@host/shop.db",
+        f"/app:{MARK}@db.invalid/shop",
         "Server=127.0.0.1;Database=shop.db",
     ],
 )

@@ -71,7 +71,7 @@ def expanded(given: str | os.PathLike[str], argument: str) -> str:
         raise ConfigError(
             f"{argument} looks like a connection string or a credential, so it is not shown: "
             "pass a path, or a URI such as s3://bucket/folder. For a local name of that form, "
-            "start it with ./ or create it first"
+            "create it first"
         )
     return name
 

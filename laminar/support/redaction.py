@@ -7,6 +7,7 @@ are rotated. It can therefore identify an input in a checkpoint.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from functools import wraps
 from typing import Final, TypeVar
 from urllib.parse import quote
@@ -52,16 +53,30 @@ def without_secrets(text: str) -> str:
 def redacted_repr(kind: _Class) -> _Class:
     """Decorate a class whose ``repr`` may show a URI. Put it above ``@dataclass``.
 
-    Unlike a field with ``repr=False``, this keeps the location visible, and changes no digest.
+    Unlike a field with ``repr=False``, this keeps the location visible, and changes no digest. A
+    function of the user is shown by name, because its bound arguments may be credentials.
     """
     full_repr = kind.__repr__
 
     @wraps(full_repr)
     def redacted(self: object) -> str:
-        return without_secrets(full_repr(self))  # type: ignore[call-arg]
+        text = full_repr(self)  # type: ignore[call-arg]
+        for function in _functions_in(self):
+            named = getattr(function, "func", function)  # that of a `partial`
+            name = getattr(named, "__qualname__", type(named).__qualname__)
+            text = text.replace(repr(function), f"<function {name}>")
+        return without_secrets(text)
 
     kind.__repr__ = redacted  # type: ignore[assignment, method-assign]
     return kind
+
+
+def _functions_in(value: object) -> Iterator[object]:
+    for name in getattr(type(value), "__dataclass_fields__", ()):
+        if not callable(member := getattr(value, name, None)):
+            yield from _functions_in(member)
+        elif not isinstance(member, type):
+            yield member
 
 
 def redact_causes(error: BaseException | None) -> None:

@@ -8,6 +8,8 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import takewhile
+from pathlib import Path
 from typing import Any, Final, Self
 
 import pyarrow as pa
@@ -25,18 +27,9 @@ from laminar.support.paths import is_connection_string
 
 _POSTGRES: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 _SQLITE: Final = "sqlite:///"
-_NOT_A_PATH: Final = re.compile(
-    r"""^$ | ^:memory: | ^[\w+]{2,}: | ://
-    | (^|\s) (host|dbname) [ ]* = | ^ (data[ ]?source|file[ ]?name|database|dsn) [ ]* = [^/]* $
-    | ^ (?! [/~] | \.\.?/ ) .* [:;=@] (?! .* \.(db|sqlite)3? $ )""",
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
-"""A relative path with the punctuation of a connection string needs the suffix of a database."""
-_NOT_A_NEW_FILE: Final = re.compile(
-    r"(?!\./) (.*/)? [^/]* ( [;=@$] | (?<!\d): | :(?!\d) | %[0-9A-Fa-f]{2} ) [^/]* $",
-    re.VERBOSE | re.DOTALL,
-)
-"""With that punctuation in its name, other than in a time, a file must exist or start with ./"""
+_PUNCTUATION: Final = re.compile(r"[:;=@$]|%[0-9A-Fa-f]{2}")
+"""What connection strings have, and the names of files rarely do."""
+_FOLDER_VALUE_OR_TIME: Final = re.compile(r"(^|/)\w+=(?=\w[^/]*/)|(?<=\d):(?=\d\d)")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,6 +93,18 @@ def database(
     return DatabaseSink(table=opened, changes=changes, rejected=rejected_folder(rejected))
 
 
+def _is_plain_path(path: str) -> bool:
+    """Whether the folders and the file that ``path`` would create have ordinary names."""
+    if path.startswith("./"):
+        return True
+    file = Path(os.path.expanduser(path))
+    missing = takewhile(lambda part: not os.path.exists(part), (file, *file.parents))
+    new = "/".join(part.name for part in reversed([*missing]))
+    if re.fullmatch(r"\.(db|sqlite)3?", file.suffix):
+        new = _FOLDER_VALUE_OR_TIME.sub("", new)
+    return not _PUNCTUATION.search(new)
+
+
 def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -> SqlTable:
     if scheme := _POSTGRES.match(url):
         try:
@@ -108,11 +113,10 @@ def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -
             raise missing_extra("a PostgreSQL sink", "postgres", error) from error
         return PostgresTable(f"postgresql://{url[scheme.end() :]}", names, changes)
     path = url.removeprefix(_SQLITE)
-    is_doubtful = _NOT_A_NEW_FILE.match(path) and not os.path.exists(os.path.expanduser(path))
-    if is_doubtful or _NOT_A_PATH.search(path) or is_connection_string(path):
+    if not path or is_connection_string(path) or not _is_plain_path(path):
         raise ConfigError(  # the text may have a password, so it is not shown
             "url must be postgresql://USER:PASSWORD@HOST/DATABASE, or the path of a SQLite file; "
-            "if that has one of : ; = @ $ %, start it with ./ or create an absolute one first"
+            "if that has one of : ; = @ $ %, create the file first, or start it with ./"
         )
     from laminar.flow.staging.databases.sqlite import SqliteTable
 
