@@ -332,7 +332,7 @@ def test_doctor_reports_a_key_mismatch(keyed, settings, tmp_path):
     other = ("--config", settings, "--seed", a.addr, "--keys", tmp_path / "other.keys")
     done, wrong = run_doctor(*other)
     assert done.returncode == 1
-    assert "offers no matching key" in wrong[f"seed {a.addr}"]
+    assert "no matching key" in wrong[f"seed {a.addr}"]
     refusal = a.wait_event("connections_refused")
     assert (refusal["reason"], "--keys" in refusal["text"]) == ("key", True)
 

@@ -50,7 +50,7 @@ BUGS = {
             "transaction.checkpoint < checkpoint",
             "NONE < transaction.checkpoint < checkpoint",
         ),
-        63,
+        73,
     ),
 }
 """Each with a seed that finds it."""
