@@ -75,7 +75,8 @@ def _create_folder(filesystem: pafs.FileSystem, path: str) -> None:
         make_own_folder(parent)
         make_own_folder(Path(path), folder_mode_in(parent))
     elif filesystem.type_name in ("s3", "gcs", "abfs"):
-        filesystem.open_output_stream(f"{path}/.keep").close()
+        with filesystem.open_output_stream(f"{path}/.keep"):
+            pass
     else:
         filesystem.create_dir(path)
 
