@@ -21,7 +21,7 @@ def parse_addr(addr: str) -> tuple[str, int]:
         raise ConfigError(f"an address must be a string like '127.0.0.1:4000', got {addr!r}")
     shard, at, rest = addr.rpartition("@")
     if at and (not shard.isascii() or not shard.isdigit() or int(shard) > SHARD_MAX):
-        raise ConfigError(f"only a shard number can stand before '@{rest}', not credentials")
+        raise ConfigError(f"expected a shard number before @, and no credentials, in '…@{rest}'")
     host, colon, port = rest.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
