@@ -41,7 +41,7 @@ class CertificateAuthority:
         self.certificate = self.vouch_for(self)
 
     def vouch_for(self, other: CertificateAuthority) -> str:
-        """A certificate for ``other``, with which whoever trusts this authority trusts that one."""
+        """Cross-sign ``other``, so that peers that trust this authority also trust that one."""
         public = other._key.public_key()
         return self._sign(
             self._begin(other._name, other._key, other._validity)

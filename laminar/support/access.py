@@ -51,7 +51,7 @@ def is_planted(path: Path) -> bool:
     """Whether a stranger has created ``path`` in a place such as ``/tmp``, where anyone can."""
     try:
         entry, parent = path.lstat(), path.parent.stat()
-    except OSError:  # whoever uses the path reports that
+    except OSError:  # the caller reports it when it opens the path
         return False
     if parent.st_mode & _LIKE_TMP != _LIKE_TMP or entry.st_uid in (0, parent.st_uid, os.geteuid()):
         return False

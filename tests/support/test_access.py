@@ -88,7 +88,7 @@ def test_a_new_folder_is_private_but_not_its_parent(write, umask):
 
 @OWN_FILES
 @pytest.mark.parametrize("bits", [0o755, 0o1777, 0o750, 0o775, 0o2770, 0o2755, 0o777], ids=oct)
-def test_an_existing_folder_keeps_its_mode_and_decides_who_gets_in(write, bits, umask):
+def test_an_existing_folder_keeps_its_mode_and_determines_access(write, bits, umask):
     root = folder("own", bits)
     group = 0 if bits in (0o755, 0o1777) else (bits & ~umask) >> 3 & 6
     for _ in write(root):
