@@ -132,14 +132,14 @@ class Container:
 
 def attempt(method: Callable[..., T], *arguments: object) -> T:
     """Call a method of a :class:`Container`. Raises ``OSError``, which shows no credentials."""
-    from obstore.exceptions import BaseError, InvalidPathError
+    from obstore import exceptions
 
     try:
         return method(*arguments)
-    except (InvalidPathError, ValueError) as error:  # also for one key of a listing
+    except (exceptions.InvalidPathError, ValueError) as error:  # also for one key of a listing
         key = found[1] if (found := _REFUSED_KEY.search(str(error))) else "a blob"
         raise OSError(f"the name of {key} has `//` or a control character: rename it") from None
-    except (BaseError, FileNotFoundError) as error:
+    except (exceptions.BaseError, FileNotFoundError) as error:
         raise _translated(str(error)) from None
 
 
@@ -158,13 +158,13 @@ def _translated(text: str) -> OSError:
 
 @lru_cache(CLIENTS_MAX)
 def _http_client(url: str, token: str | None) -> Any:
-    from obstore.store import HTTPStore
+    import obstore
 
     headers = {"x-ms-version": API_VERSION}
     if token:
         headers["authorization"] = f"Bearer {token}"
     options = client_options(url) | {"default_headers": headers}
-    return HTTPStore(url, client_options=options, retry_config=NO_RETRIES)
+    return obstore.store.HTTPStore(url, client_options=options, retry_config=NO_RETRIES)
 
 
 def _file(metadata: Any) -> Entry:

@@ -190,7 +190,7 @@ def _from_uri(uri: str) -> tuple[pafs.FileSystem, str]:
 
 def open_obstore(uri: str) -> Any:
     """The ``obstore`` store of ``uri``; it refreshes temporary credentials."""
-    from obstore.store import from_url
+    import obstore
 
     settings = _settings(uri)
     if _is_overridden(settings):  # a store that was given the setting could not be pickled
@@ -209,7 +209,7 @@ def open_obstore(uri: str) -> Any:
         "retry_config": NO_RETRIES if uri.lower().startswith(BUCKET_SCHEMES) else None,
         "credential_provider": provide_aws_credentials if is_temporary else token_provider(uri),
     }
-    return from_url(_plain(uri), **options)
+    return obstore.store.from_url(_plain(uri), **options)
 
 
 def token_provider(uri: str) -> Callable[[], Any] | None:

@@ -34,7 +34,7 @@ class ConditionalObject:
 
     def read(self, wanted: range, version: Version) -> memoryview | None:
         """None if the object no longer has ``version``."""
-        from obstore.exceptions import PreconditionError
+        from obstore import exceptions
 
         options: dict[str, object] = {"range": (wanted.start, wanted.stop)}
         if version.tag and not version.tag.startswith("W/"):  # a weak tag never matches
@@ -42,7 +42,7 @@ class ConditionalObject:
         try:
             metadata, data = self._get(options)
         except OSError as error:
-            if isinstance(error.__cause__, PreconditionError):
+            if isinstance(error.__cause__, exceptions.PreconditionError):
                 return None
             raise
         return data if version_of(metadata) == version else None  # a store may ignore the condition
@@ -64,12 +64,12 @@ class ConditionalObject:
         return found
 
     def _call(self, request: Any) -> Any:
-        from obstore.exceptions import BaseError
+        from obstore import exceptions
 
         with noting_certificate(self.endpoint):
             try:
                 return request(self._store(), self.key)
-            except (BaseError, ValueError) as error:
+            except (exceptions.BaseError, ValueError) as error:
                 raise OSError(str(error)) from error
 
 

@@ -38,11 +38,10 @@ class ObjectStore:
 
     def __init__(self, bucket: str | Any) -> None:
         import obstore
-        from obstore.exceptions import AlreadyExistsError, BaseError
 
         self._api: Any = obstore
-        self._exists: type[Exception] = AlreadyExistsError
-        self._failed: tuple[type[Exception], ...] = (BaseError, OSError)
+        self._exists: type[Exception] = obstore.exceptions.AlreadyExistsError
+        self._failed: tuple[type[Exception], ...] = (obstore.exceptions.BaseError, OSError)
         self._display_name = without_secrets(str(bucket)).rstrip("/")
         self._uri = bucket if isinstance(bucket, str) else f"obstore://{uuid4().hex}"
         self._fetch_token = token_provider(self._uri)
@@ -51,7 +50,7 @@ class ObjectStore:
         if isinstance(bucket, str):
             try:
                 bucket = open_obstore(bucket)
-            except BaseError as error:
+            except obstore.exceptions.BaseError as error:
                 raise ConfigError(
                     f"{self._display_name} is not a valid store: {_first_line(error)}"
                 ) from None  # its other lines list the parts of the URI, with the password

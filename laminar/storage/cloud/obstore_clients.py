@@ -1,4 +1,8 @@
-"""The ``obstore`` clients for files. They leave retries to :mod:`.retries`."""
+"""The ``obstore`` clients for files. They leave retries to :mod:`.retries`.
+
+Import ``obstore`` itself, never a submodule: that import does not wait while another thread is
+still importing the package, whose functions are then missing.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +103,9 @@ def client(
 
 @lru_cache(CLIENTS_MAX)
 def _client(url: str, config: Any, options: Any, provider: Any, _context: object) -> Any:
-    from obstore.store import from_url
+    import obstore
 
     given: Any = {"config": dict(config), "client_options": dict(options)}
-    return from_url(url, **given, retry_config=NO_RETRIES, credential_provider=provider)
+    return obstore.store.from_url(
+        url, **given, retry_config=NO_RETRIES, credential_provider=provider
+    )
