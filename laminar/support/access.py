@@ -97,5 +97,5 @@ def copy_access(existing: Path, replacement: Path) -> None:
 
 def copy_owner(existing: Path, replacement: Path) -> None:
     """Keep the owner, whom a private mode would otherwise lock out. Only root can do so."""
-    with suppress(PermissionError):
+    with suppress(OSError):  # also if the owner is not mapped into a container
         os.chown(replacement, existing.stat().st_uid, -1)

@@ -1,5 +1,6 @@
 """Laminar's own files are private or open to a team, and results follow the umask."""
 
+import errno
 import os
 import stat
 from contextlib import closing
@@ -177,6 +178,17 @@ def test_an_output_that_root_replaces_keeps_its_owner(tmp_path):
     with Staging(out, "0a1b2c3d", overwrite=True) as staging:
         staging.publish()
     assert (out.stat().st_uid, mode(out)) == (STRANGER, 0o700)
+
+
+def test_an_output_is_replaced_where_its_owner_cannot_be_set(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EINVAL, "the owner is not mapped")
+
+    monkeypatch.setattr(os, "chown", refuse)
+    out = folder(tmp_path / "out", 0o770)
+    with Staging(out, "0a1b2c3d", overwrite=True) as staging:
+        staging.publish()
+    assert mode(out) == 0o770
 
 
 @as_root
