@@ -10,6 +10,7 @@ import logging
 import os
 import re
 import traceback
+from base64 import b64encode
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -253,6 +254,10 @@ def test_every_option_that_may_take_a_secret_is_tested():
         "${DATABASE_URL}",
         "Data Source=./shop.db",
         "database=shop.db",
+        "dbname=data/shop.db",
+        f"secret={MARK}/shop.db",
+        "127.0.0.1:5432/shop.db",
+        "sqlite:///./shop.db?check_same_thread=False",
         "Filename=/var/lib/shop.db",
         f"user=app,password={MARK},path=data/shop.db",
         f"app/{MARK}@host/shop.db",
@@ -268,10 +273,22 @@ def test_a_connection_string_is_no_sqlite_file(text):
 
 @pytest.mark.parametrize(
     "path",
-    ["shop", "my shop.db", "day=1/shop.db", "./ada@example.org.db", "/runs/10:00.db", "./a=b"],
+    ["shop", "my shop.db", "./day=1/shop.db", "./ada@example.org.db", "/runs/10:00.db"],
 )
 def test_an_unusual_path_is_a_sqlite_file(path):
     assert flow.database(path, "t").table.path == os.path.abspath(path)
+
+
+def test_an_existing_file_may_have_the_punctuation_of_a_connection_string(tmp_path):
+    (file := tmp_path / "day=1").touch()
+    assert flow.database(str(file), "t").table.path == str(file)
+
+
+def test_a_key_in_place_of_its_file_is_not_shown():
+    key = b64encode(bytes(range(224, 256))).decode()
+    with pytest.raises(ConfigError, match="keys_file looks like") as refused:
+        laminar.NodeConfig("a", keys_file=key)
+    assert key[:8] not in str(refused.value)
 
 
 @pytest.mark.parametrize(

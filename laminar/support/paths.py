@@ -29,6 +29,7 @@ _CONNECTION_STRING: Final = re.compile(
     | ([^/.~][^/]*//|//)? [^/@:]* : [^@]+ @    # user:password@host
     | [\w ]+ = [^;]* ; [\w ]+ =                # Host=host;Database=name
     | (host|dbname|server|dsn|data[ ]source) [ ]* = [^/]* [ ] \w+ [ ]* =  # host=host user=name
+    | [a-z0-9+/]{43} = $                       # a key in place of its file
     """,
     re.IGNORECASE | re.VERBOSE,
 )

@@ -8,8 +8,6 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import takewhile
-from pathlib import Path
 from typing import Any, Final, Self
 
 import pyarrow as pa
@@ -29,7 +27,7 @@ _POSTGRES: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 _SQLITE: Final = "sqlite:///"
 _PUNCTUATION: Final = re.compile(r"[:;=@$]|%[0-9A-Fa-f]{2}")
 """What connection strings have, and the names of files rarely do."""
-_FOLDER_VALUE_OR_TIME: Final = re.compile(r"(^|/)\w+=(?=\w[^/]*/)|(?<=\d):(?=\d\d)")
+_EXPLICIT_FILE: Final = re.compile(r"(/|~|\.\.?/).*\.(db|sqlite)3?")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -93,16 +91,11 @@ def database(
     return DatabaseSink(table=opened, changes=changes, rejected=rejected_folder(rejected))
 
 
-def _is_plain_path(path: str) -> bool:
-    """Whether the folders and the file that ``path`` would create have ordinary names."""
-    if path.startswith("./"):
-        return True
-    file = Path(os.path.expanduser(path))
-    missing = takewhile(lambda part: not os.path.exists(part), (file, *file.parents))
-    new = "/".join(part.name for part in reversed([*missing]))
-    if re.fullmatch(r"\.(db|sqlite)3?", file.suffix):
-        new = _FOLDER_VALUE_OR_TIME.sub("", new)
-    return not _PUNCTUATION.search(new)
+def _is_sqlite_path(path: str) -> bool:
+    if not path or is_connection_string(path):
+        return False
+    is_unambiguous = _EXPLICIT_FILE.fullmatch(path) or not _PUNCTUATION.search(path)
+    return bool(is_unambiguous) or os.path.isfile(os.path.expanduser(path))
 
 
 def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -> SqlTable:
@@ -113,10 +106,11 @@ def _table_at(url: str, names: tuple[str, ...], changes: ChangeColumns | None) -
             raise missing_extra("a PostgreSQL sink", "postgres", error) from error
         return PostgresTable(f"postgresql://{url[scheme.end() :]}", names, changes)
     path = url.removeprefix(_SQLITE)
-    if not path or is_connection_string(path) or not _is_plain_path(path):
+    if not _is_sqlite_path(path):
         raise ConfigError(  # the text may have a password, so it is not shown
-            "url must be postgresql://USER:PASSWORD@HOST/DATABASE, or the path of a SQLite file; "
-            "if that has one of : ; = @ $ %, create the file first, or start it with ./"
+            "url must start with postgresql://, or be the path of a SQLite file without options. "
+            "If a real path has one of : ; = @ $ %, start it with / or ./ and end it with .db, or "
+            "rename it"
         )
     from laminar.flow.staging.databases.sqlite import SqliteTable
 
