@@ -212,15 +212,17 @@ def _ops(rng: random.Random, most: int) -> list[Op]:
 
 
 def _configs(rng: random.Random, nodes: tuple[str, ...]) -> dict[str, ShuffleConfig]:
-    keys = (b"known to them all",) if rng.random() < 0.3 else ()
-    return {name: _config(rng, keys) for name in nodes}
+    # A longer handshake takes more of the faults, so most runs leave them to the session.
+    draw = rng.random()
+    keys = (b"known to them all",) if draw < 0.3 else ()
+    base = replace(BASE_CONFIG, keys=keys, encryption=draw < 0.1, allow_unauthenticated=not keys)
+    return {name: _config(rng, base) for name in nodes}
 
 
-def _config(rng: random.Random, keys: tuple[bytes, ...]) -> ShuffleConfig:
+def _config(rng: random.Random, base: ShuffleConfig) -> ShuffleConfig:
     frame_bytes = rng.choice((400, 1000, 4000))
     return replace(
-        BASE_CONFIG,
-        keys=keys,
+        base,
         window_bytes=rng.choice((300, 1200, 3000, 20_000)),
         control_frames_max=rng.choice((1, 2, 5, 100)),
         target_frame_bytes=frame_bytes,

@@ -156,7 +156,7 @@ def test_a_bug_can_still_be_planted(monkeypatch, patches, _):
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("patches", "invariants"), BUGS.values(), ids=BUGS.keys())
-@pytest.mark.timeout(1200)  # some bugs need a thousand seeds
+@pytest.mark.timeout(600)  # some bugs need hundreds of seeds
 def test_a_planted_bug_is_found(monkeypatch, patches, invariants):
     for patch in patches:
         plant(monkeypatch, *patch)
