@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import pyarrow as pa
+from laminar.shuffle.retained.read_plan import ReadPlan
 
 from fuzz.cursor import ByteCursor
 from fuzz.invariants import expect
@@ -25,7 +26,6 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages
 from laminar.shuffle.retained.messages import Message, PartRequest, Reassembler, Request
 from laminar.shuffle.retained.options import WriteOptions
-from laminar.shuffle.retained.read_plan import ReadPlan
 from laminar.shuffle.retained.response import ResponseWriter
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender

@@ -67,6 +67,15 @@ class Concatenator:
         """``batch`` in types that are cheap to sort and slice; :meth:`trim` restores the schema."""
         return without_views(batch, self._views)
 
+    def count_plain_views(self, batch: pa.RecordBatch) -> int:
+        """The number of view columns that :meth:`for_sorting` has converted in ``batch``."""
+        return sum(not is_view(batch.column(number).type) for number in self._views)
+
+    @property
+    def has_flat_rows(self) -> bool:
+        """Whether there are columns, and their rows can be measured and encoded by themselves."""
+        return bool(len(self.schema)) and not (self.encoded_columns or self._untrimmed)
+
     def trim(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """``batch`` in a form that is serialized with only its own rows."""
         return trim(with_views(batch, self.schema, self._views), self._untrimmed)

@@ -203,9 +203,7 @@ class BlockingNode:
         return self._read(ReadOptions.of(outputs, partitions, schema, store), timeout_s)
 
     def _read(self, options: ReadOptions, timeout_s: float | None = None) -> BlockingShuffleReader:
-        return BlockingShuffleReader(
-            self._thread, partial(self._retained.prepare_read, options), timeout_s
-        )
+        return BlockingShuffleReader(self._thread, self._retained.fetcher, options, timeout_s)
 
     @takes_keywords(OutputKeywords)
     def merge_outputs(

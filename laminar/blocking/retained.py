@@ -2,24 +2,36 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+import time
+from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, Self
-from weakref import WeakKeyDictionary
+from queue import Empty, SimpleQueue
+from typing import Any, Final, Self, cast
 
 import pyarrow as pa
 
 from laminar.arrow.readers import RepeatableReader, remembered
 from laminar.blocking.portal import checked_timeout
-from laminar.errors import ClosedError, LaminarError
-from laminar.shuffle.retained.parts import Delivery
-from laminar.shuffle.retained.reader import ShuffleReader
+from laminar.errors import ClosedError, LaminarError, OutputLostError
+from laminar.shuffle.retained.fetcher import Fetcher
+from laminar.shuffle.retained.losses import combined
+from laminar.shuffle.retained.options import ReadOptions
+from laminar.shuffle.retained.read import Read
 from laminar.support.forks import inherited_error, is_inherited
-from laminar.support.interrupts import is_interrupt
-from laminar.support.loop_thread import LoopThread, Reply
+from laminar.support.interrupts import WAIT_S, is_interrupt
+from laminar.support.loop_thread import LoopThread
+
+_PASSED: Final = "_laminar_readers"
+"""The attribute of an engine's error that lists the readers whose blocks it has left."""
+
+
+class _Passed(list["_Scans"]):
+    """Readers that cannot explain an error. An outer reader may find that it is a loss."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, ()
 
 
 class BlockingShuffleReader(RepeatableReader):
@@ -27,7 +39,8 @@ class BlockingShuffleReader(RepeatableReader):
 
     An engine may scan it several times. DuckDB and polars replace an error of their input by one
     of their own: use the reader in a ``with`` block, which then raises the
-    :class:`~laminar.errors.OutputLostError` itself, or the exception of a signal handler.
+    :class:`~laminar.errors.OutputLostError` itself, or the exception of a signal handler. The error
+    has the lost outputs of all readers whose blocks it leaves.
 
     Threads that iterate at the same time get each batch once between them; an error in one fails
     all. An iteration that begins after the end raises :class:`~laminar.errors.ClosedError`, so
@@ -36,143 +49,137 @@ class BlockingShuffleReader(RepeatableReader):
     """
 
     def __init__(
-        self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float | None = None
+        self,
+        thread: LoopThread,
+        fetcher: Fetcher,
+        options: ReadOptions,
+        timeout_s: float | None = None,
     ) -> None:
-        self._attach(scans := _NodeScans(thread, read, checked_timeout(timeout_s)))
-        scans.prefetch()  # last, so that the event loop does not compete with this thread
-
-    @classmethod
-    def _of(cls, scans: Scans) -> Self:
-        reader = cls.__new__(cls)
-        reader._attach(scans)
-        return reader
-
-    def _attach(self, scans: Scans) -> None:
-        self._scans = scans
-        super().__init__(scans.schema, scans.batches, lambda why: ClosedError(f"this reader {why}"))
+        self._scans = scans = _Scans(thread, fetcher, options, checked_timeout(timeout_s))
+        super().__init__(options.schema, scans.batches, _refusal)
 
     def __enter__(self) -> Self:
         self._scans.interrupts = []
         return self
 
     def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
-        failure, interrupts = self._scans.failure, self._scans.interrupts
-        self._scans.interrupts = None
+        scans = self._scans
+        interrupts, scans.interrupts = scans.interrupts, None
         self.close()
-        if isinstance(error, Exception) and not isinstance(error, LaminarError):
+        if not isinstance(error, Exception):
+            return
+        cause: BaseException | None = error
+        if not isinstance(error, LaminarError):
             if interrupts and error is not interrupts[0]:
                 raise interrupts.pop(0)
-            if failure is not None and not is_interrupt(error):
-                raise copy(failure)
+            if is_interrupt(error):
+                return
+            cause = copy(scans.failure)
+        if cause is None:
+            vars(error).setdefault(_PASSED, _Passed()).append(scans)
+        elif isinstance(cause, OutputLostError):
+            for each in (scans, *vars(error).pop(_PASSED, ())):
+                cause = each.with_losses(cause)
+        if cause is not None and cause is not error:
+            raise cause
 
     def close(self) -> None:
         """Stop prefetching, and free what was prefetched. Idempotent."""
         self._scans.close()
 
 
-def _reply_with_rows(reader: ShuffleReader, reply: Reply[list[Delivery] | None]) -> None:
-    """On the event loop: reply once rows have arrived, or with ``None`` if the read is failing."""
-    read = reader._read
-    rows = reader._fetcher.take_nowait(read)
-    if rows is None and read.is_healthy:
-        read.on_progress = partial(reply.run_soon, partial(_reply_with_rows, reader))
-    else:
-        reply.send(rows)
+def _refusal(why: str) -> ClosedError:
+    return ClosedError(f"this reader {why}")
 
 
-class Scans(ABC):
-    """The passes over the rows of one reader, and the error that has ended one of them."""
+class _Scans:
+    """The passes over the rows of one reader. The first starts at once, so that it prefetches."""
 
-    def __init__(self, schema: pa.Schema) -> None:
-        self.schema = schema
+    def __init__(
+        self, thread: LoopThread, fetcher: Fetcher, options: ReadOptions, timeout_s: float
+    ) -> None:
         self.failure: BaseException | None = None
+        """The error that has ended a pass."""
         self.interrupts: list[BaseException] | None = None
         """Kept only during a ``with`` block, because their frames refer to the reader."""
+        self._thread, self._fetcher, self._options = thread, fetcher, options
+        self._timeout_s = timeout_s
         self._closed = False
+        thread.check_other_thread()
+        self._latest = fetcher.open(options, thread.post_unless_ended)
+        self._unused = [self._latest]
+        self._reads = {self._latest}
+        """Those that have not ended."""
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yield all rows, in a new pass."""
         self._check_open()
+        read = None
         try:
-            yield from self._scan()
+            read = self._next_read()
+            while self._take(read):
+                read.add_batches(*read.decode())
+                while read.batches:
+                    self._check_open()
+                    # A variable would keep the batch after close().
+                    yield cast("pa.RecordBatch", read.next_batch())
         except BaseException as error:
             if is_interrupt(error):
                 if self.interrupts is not None:
                     self.interrupts.append(error)
             elif isinstance(error, LaminarError | TimeoutError):
                 self.failure = self.failure or remembered(error)
+            if read is not None:
+                read.fail(_refusal("is closed"))
             raise
+        finally:
+            self._reads.discard(read)
 
-    @abstractmethod
-    def _scan(self) -> Iterator[pa.RecordBatch]: ...
+    def _next_read(self) -> Read:
+        if self._unused:
+            with suppress(IndexError):  # another thread was faster
+                return self._unused.pop()
+        self._latest = read = self._fetcher.open(self._options, self._thread.post_unless_ended)
+        self._reads.add(read)
+        return read
 
-    def _check_open(self) -> None:
-        if self._closed:
-            raise ClosedError("this reader is closed: read inside its with block")
-
-    def close(self) -> None:
-        """Fail the passes in progress, and refuse new passes."""
-        self._closed = True
-
-
-class _NodeScans(Scans):
-    """The reads of a node's reader. The first starts at once, so that it prefetches."""
-
-    def __init__(
-        self, thread: LoopThread, read: Callable[[], ShuffleReader], timeout_s: float
-    ) -> None:
-        self._thread, self._read, self._timeout_s = thread, read, timeout_s
-        self._unused = [read()]
-        self._readers = WeakKeyDictionary(dict.fromkeys(self._unused))
-        super().__init__(self._unused[0].schema)
+    def _take(self, read: Read) -> bool:
+        """Wait for the next rows, and return whether there are any."""
+        deadline, wakes = time.monotonic() + self._timeout_s, None
+        self._check_open()
+        while (has_rows := self._fetcher.take(read)) is None:
+            read.raise_if_failed()
+            if read.lost:
+                self._thread.call(self._fetcher.fail_with_losses, read)
+            elif wakes is None:  # then look again, because the rows may have arrived meanwhile
+                self._thread.check_other_thread()
+                read.wake = partial((wakes := SimpleQueue[None]()).put, None)
+            elif (left_s := deadline - time.monotonic()) > 0:
+                with suppress(Empty):
+                    wakes.get(timeout=min(WAIT_S, left_s))
+            elif parts := read.parts:
+                raise TimeoutError(
+                    f"a read has waited timeout_s ({self._timeout_s:g} s) for "
+                    f"{parts[0].outputs[0]}: check that node or store, and repeat the read"
+                )
+        return has_rows
 
     def _check_open(self) -> None:
         if is_inherited(self._thread):  # its rows may have been read ahead
             raise inherited_error("reader")
-        super()._check_open()
+        if self._closed:
+            raise _refusal("is closed: read inside its with block")
 
-    def _scan(self) -> Iterator[pa.RecordBatch]:
-        reader = self._next_reader()
-        while not reader._is_complete:
-            reader._batches += reader._decode(self._fetch(reader))
-            while reader._batches:
-                with suppress(IndexError):  # another thread has just closed the reader
-                    yield reader._pop_batch()
-
-    def prefetch(self) -> None:
-        if not self._unused[0]._read.ready_rows:
-            self._thread.post(self._unused[0]._start)
-
-    def _fetch(self, reader: ShuffleReader) -> list[Delivery]:
-        if ready_rows := reader._read.take_ready_rows():
-            return ready_rows
-        reply = self._thread.ask(partial(_reply_with_rows, reader), self._timeout_s)
-        if not reply.has_arrived:
-            awaited = self._thread.call(reader._read.plan.awaited) or "its outputs"
-            self._thread.call(reader.aclose)
-            raise TimeoutError(
-                f"a read has waited timeout_s ({self._timeout_s:g} s) for {awaited}: check that "
-                "node and repeat the read, or write its outputs again"
-            )
-        rows = reply.result()
-        return self._thread.call(reader._fetch) if rows is None else rows
-
-    def _next_reader(self) -> ShuffleReader:
-        with suppress(IndexError):
-            return self._unused.pop()
-        reader = self._read()
-        self._readers[reader] = None
-        self._thread.post(reader._start)
-        return reader
+    def with_losses(self, error: OutputLostError) -> OutputLostError:
+        """Add the lost outputs of this reader to the ``error`` of any reader."""
+        if isinstance(self.failure, OutputLostError):
+            return combined(error, self.failure)
+        with suppress(ClosedError):  # its node can tell no more
+            return self._thread.call(self._fetcher.with_losses_of, self._latest, error)
+        return error
 
     def close(self) -> None:
-        super().close()
-        if is_inherited(self._thread):
-            return
-        with suppress(ClosedError):  # the node is closed, and its reads with it
-            # A copy, because another thread may start a scan.
-            for reader in filter(None, (reference() for reference in self._readers.keyrefs())):
-                if reader._is_complete:  # which spares a call to the event loop
-                    reader._release_delivery()
-                else:
-                    self._thread.call(reader.aclose)
+        """Fail the passes in progress, and refuse new passes."""
+        self._closed = True
+        for read in self._reads.copy():  # another thread may start a pass
+            read.fail(_refusal("is closed: call read_shuffle again"))

@@ -8,9 +8,11 @@ buffer. The transports of asyncio would copy both ways.
 from __future__ import annotations
 
 import errno
+import select
 import socket
 import struct
 import sys
+import time
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -55,6 +57,10 @@ CALLS_BEFORE_YIELD = 16
 """Consecutive system calls without blocking after which the task yields to the event loop."""
 
 
+class DeadlineError(Exception):
+    """A call would wait beyond :attr:`TcpStream.thread_deadline`."""
+
+
 class TcpStream:
     """A :class:`~laminar.net.stream.ByteStream` over a connected TCP socket."""
 
@@ -68,6 +74,8 @@ class TcpStream:
         self._socket = sock
         self._closed = False
         self._calls = 0
+        self.thread_deadline: float | None = None
+        """Set by :func:`~laminar.net.blocking.run_blocking`, while a thread waits in the calls."""
         self._segments = _segments_received(sock)
         _keep_alive(sock, PROBES if self._segments is None else PROBES_MAX)
 
@@ -150,10 +158,18 @@ class TcpStream:
             if self.stalled_at() is not None:  # a FIN would wait behind the dropped data
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             self._closed = True
-            close_socket(self._socket)
+            close_socket(self._socket, on_loop=self.thread_deadline is None)
 
     async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
         self._calls = 0
+        if self.thread_deadline is not None:
+            poll = select.poll()
+            is_read = until_ready is anyio.wait_readable
+            poll.register(self._socket, select.POLLIN if is_read else select.POLLOUT)
+            left_s = self.thread_deadline - time.monotonic()
+            if left_s <= 0 or not poll.poll(1000 * left_s):
+                raise DeadlineError
+            return
         try:
             await until_ready(self._socket)
         except (OSError, ValueError, anyio.ClosedResourceError) as error:
@@ -162,7 +178,8 @@ class TcpStream:
     async def _yield_periodically(self) -> None:
         """Yield to the event loop, so that a socket that never blocks does not starve tasks."""
         self._calls = 0
-        await checkpoint()
+        if self.thread_deadline is None:
+            await checkpoint()
 
     def _translate(self, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:
@@ -170,9 +187,10 @@ class TcpStream:
         return StreamBrokenError(f"the connection broke: {error}")
 
 
-def close_socket(sock: socket.socket) -> None:
-    """Close ``sock``, and wake the tasks that wait for it."""
-    anyio.notify_closing(sock)
+def close_socket(sock: socket.socket, *, on_loop: bool = True) -> None:
+    """Close ``sock``, and on an event loop wake the tasks that wait for it."""
+    if on_loop:
+        anyio.notify_closing(sock)
     with no_fork():
         sock.close()
 

@@ -70,7 +70,7 @@ class TlsStream:
         self.remote_addr = remote_addr(inner)
         self.on_read: ReadObserver | None = None
         """Gets the reads of large records; see :func:`observe_reads`."""
-        self._inner = inner
+        self.inner = inner
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         context = settings.contexts.context(server_side=server_side)
@@ -122,7 +122,7 @@ class TlsStream:
             except ssl.SSLError as error:
                 with suppress(StreamError):  # the peer has already disconnected
                     if self._refusal and error.reason == "WRONG_VERSION_NUMBER":
-                        await self._inner.send_vectored([self._refusal])
+                        await self.inner.send_vectored([self._refusal])
                     else:
                         await self._flush()  # the alert
                 raise _untrusted(error, names_node=self.names_node) from error
@@ -175,7 +175,7 @@ class TlsStream:
         try:
             for chunk in chunks:
                 self._bytes_left -= len(chunk) if self._open else 0
-                await self._inner.send_vectored([chunk])
+                await self.inner.send_vectored([chunk])
         except BaseException:
             self.close()  # part of a record may be sent
             raise
@@ -206,7 +206,7 @@ class TlsStream:
 
     async def _receive_ciphertext(self, decryptor: RecordDecryptor) -> None:
         buffer = decryptor.buffer()
-        count = await self._inner.receive_into(buffer)
+        count = await self.inner.receive_into(buffer)
         if count == 0:
             raise StreamBrokenError("the connection ended without its last encrypted record")
         decryptor.received(count)
@@ -250,7 +250,7 @@ class TlsStream:
             return
         if self._encryptor is not None:
             await self._send_records([self._encryptor.end()])
-            await self._inner.send_eof()
+            await self.inner.send_eof()
             return
         try:
             # Drain first: OpenSSL discards unread data at shutdown, and reports an error.
@@ -264,17 +264,17 @@ class TlsStream:
             self.close()
             raise _broken(error) from error
         await self._flush()
-        await self._inner.send_eof()
+        await self.inner.send_eof()
 
     def host_heard(self) -> bool | None:
-        return self._inner.host_heard()
+        return self.inner.host_heard()
 
     def stalled_at(self) -> int | None:
-        return stalled_at(self._inner)
+        return stalled_at(self.inner)
 
     def close(self) -> None:
         self._closed = True
-        self._inner.close()
+        self.inner.close()
 
     async def _flush(self) -> None:
         """Send all pending ciphertext."""
@@ -285,7 +285,7 @@ class TlsStream:
         """Receive more to decrypt."""
         if self._received is None:
             self._received = memoryview(bytearray(CHUNK_BYTES))
-        count = await self._inner.receive_into(self._received)
+        count = await self.inner.receive_into(self._received)
         if count == 0:
             raise StreamBrokenError("the connection ended without a TLS close_notify")
         self._incoming.write(self._received[:count])

@@ -42,15 +42,19 @@ class NodeKeys:
         """The reload counters of the key file, if there is one."""
         return None if self._file is None else self._file.statistics()
 
+    def refresh(self) -> None:
+        """Reload the file if it has changed."""
+        if self.ring is not None and self._file is not None and self._file.refresh():
+            self.ring.replace(self._file.value.keys)
+            logger.info("the keys have changed: %r", self.ring)
+
     async def follow(self, kv: ClusterKv) -> None:
         """Reload the file when it changes and publish the key ids in ``kv``, until cancelled."""
         if self.ring is None or isinstance(self.ring, UserKeyring):
             return
         published = last_error = ""
         while True:
-            if self._file is not None and self._file.refresh():
-                self.ring.replace(self._file.value.keys)
-                logger.info("the keys have changed: %r", self.ring)
+            self.refresh()
             ids = " ".join(identity.hex() for identity in self.ring.ids)
             if ids != published:
                 try:

@@ -45,6 +45,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.support.forks import is_inherited, refuse_after_fork
 from laminar.support.gil import GIL_MONITOR
 from laminar.wire.acceptor import Acceptor
+from laminar.wire.credentials import Credentials
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
 
@@ -226,7 +227,7 @@ class Node(DataPlane):
         acceptor = await enter(
             Acceptor(self.id, config.listen, config=shuffle, keyring=ring, network=network)
         )
-        dialler = Dialler(self.id, incarnation, shuffle, ring, self._network)
+        dialler = Dialler(self.id, incarnation, shuffle, Credentials(shuffle, ring, self._network))
         rng = secrets.SystemRandom()
         self._bus = await enter(Bus(self.id, incarnation, dialler.dial, rng, shuffle, config.bus))
         acceptor.handlers[Purpose.BUS] = self._bus.take
@@ -425,9 +426,12 @@ class Node(DataPlane):
         descriptors = DescriptorForecast(self.id)
         async with self.watch_members() as members:
             async for member in members:
-                has_left = member.state is MemberState.LEFT
                 retained.member_changed(
-                    member.node, member.incarnation, gone=member.state.gone, has_left=has_left
+                    member.node,
+                    member.incarnation,
+                    gone=member.state.gone,
+                    has_left=member.state is MemberState.LEFT,
+                    is_alive=member.state is MemberState.ALIVE,
                 )
                 descriptors.member_changed(member.node, gone=member.state.gone)
                 # The gossip does not list a guest that is gone, so it raises no alert.

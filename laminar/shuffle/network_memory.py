@@ -21,10 +21,13 @@ class NetworkMemory(NamedTuple):
     """The part of ``send_bytes`` for the batches of which queued frames are slices."""
     prefetch_bytes: int
     """Retained output that is fetched ahead of its readers."""
+    serve_bytes: int
+    """The frames of retained output that wait for their connections."""
 
     @classmethod
     def of(cls, config: ShuffleConfig) -> NetworkMemory:
         """The division for ``config``."""
         total = config.network_budget_bytes or NETWORK_MEMORY_BYTES
         direction = total * 5 // 12 if config.network_budget_bytes else UNLIMITED
-        return cls(direction, direction, max(1, direction // 5120), total // 16, total // 6)
+        exclusive = max(1, direction // 5120)
+        return cls(direction, direction, exclusive, total // 16, total // 6, total // 6)

@@ -159,7 +159,7 @@ class ShuffleReceiver(AsyncOnly):
             if self._own_acceptor:
                 await self._stack.enter_async_context(self.acceptor)
             if self._kv is not None:
-                await self._kv.write(SHUFFLE_ADDR_KEY, self._advertise or self.local_addr)
+                await self._kv.write(SHUFFLE_ADDR_KEY, self._advertised_addr)
             if self._own_acceptor:
                 self.acceptor.start()
         except BaseException as error:
@@ -190,7 +190,7 @@ class ShuffleReceiver(AsyncOnly):
 
     async def _withdraw(self, kv: ClusterKv) -> None:
         """Delete the published address, unless it is that of a later process with this id."""
-        own, limit_s = self._advertise or self.local_addr, self.config.close_timeout_s
+        own, limit_s = self._advertised_addr, self.config.close_timeout_s
         try:
             with anyio.fail_after(limit_s, shield=True):
                 if await kv.read_from(self.local_id, SHUFFLE_ADDR_KEY) == own:
@@ -210,6 +210,11 @@ class ShuffleReceiver(AsyncOnly):
     def local_addr(self) -> str:
         """The address this receiver listens at, ``host:port``."""
         return self.acceptor.local_addr
+
+    @property
+    def _advertised_addr(self) -> str:
+        """The address that peers connect to."""
+        return self._advertise or self.local_addr
 
     async def recv(self) -> Envelope:
         """Wait for the next message of an unclaimed channel: ``(peer_id, message)``.

@@ -301,7 +301,7 @@ class ShuffleSender(AsyncOnly):
         link = await self._open(peer)
         link.session.losses.check_all()
         channels = link.session.channels.values()
-        open_channels = [c.name for c in channels if not (c.ended or c.internal)]
+        open_channels = [c.name for c in channels if not (c.ended or c.is_probe)]
         failures: dict[str, LaminarError] = {}
         async with anyio.create_task_group() as tasks:
             for name in open_channels or [DEFAULT_CHANNEL]:

@@ -73,10 +73,6 @@ class Reply(Generic[_T]):
         except Exception as error:  # noqa: BLE001 - raised by result()
             self.fail(error)
 
-    def run_soon(self, step: Callable[[Self], object]) -> None:
-        """Schedule :meth:`run`, from the event loop's thread."""
-        asyncio.get_running_loop().call_soon(self.run, step)
-
     def wait(self, timeout_s: float = math.inf) -> bool:
         """Return whether the reply has arrived within ``timeout_s``."""
         deadline = time.monotonic() + timeout_s
@@ -204,7 +200,7 @@ class Block(Generic[_T]):
     def __exit__(self, *exception: Any) -> bool | None:
         if is_inherited(self._thread) or self._thread.is_stopping:
             return None  # the loop's end has cancelled the block
-        self._thread._check_other_thread()
+        self._thread.check_other_thread()
         try:
             self._exception = exception
             self._thread.post_unless_ended(self._leaving.set)
@@ -294,10 +290,11 @@ class LoopThread:
         """Have the event loop run ``callback``, before any later call of this thread."""
         if not self.is_open:
             raise ClosedError(f"this {self._noun} is not open: use it inside its `with` block")
-        self._check_other_thread()
+        self.check_other_thread()
         self.post_unless_ended(callback, context)
 
-    def _check_other_thread(self) -> None:
+    def check_other_thread(self) -> None:
+        """Raise ``RuntimeError`` if the caller would block the loop by waiting for it."""
         if threading.get_ident() == self._identity:
             raise RuntimeError(f"a blocking call cannot be made from the {self._noun}'s event loop")
 
@@ -311,20 +308,6 @@ class LoopThread:
             except (RuntimeError, ValueError, OSError):
                 if self._schedule is not None:  # an interrupt, because the loop still runs
                     raise
-
-    def ask(self, start: Callable[[Reply[_T]], object], timeout_s: float = math.inf) -> Reply[_T]:
-        """Call ``start`` on the event loop, and wait ``timeout_s`` for the reply that it gives.
-
-        Without a task, this costs a fraction of :meth:`call`, but nothing is cancelled if the wait
-        ends early.
-        """
-        reply: Reply[_T] = Reply()
-        self.post(partial(reply.run, start))
-        while not reply.wait(min(WAIT_S, timeout_s)) and timeout_s > WAIT_S:
-            if not self.is_open:
-                raise self.closed_error()
-            timeout_s -= WAIT_S
-        return reply
 
     @overload
     def call(

@@ -64,6 +64,10 @@ class Accepted:
     def close(self) -> None:
         """Close the connection and release its admission slot. Idempotent."""
         self.stream.close()
+        self.release_slot()
+
+    def release_slot(self) -> None:
+        """Stop counting towards ``connections_max``, for a handler that has a limit of its own."""
         if self._admission is not None:
             self._admission.left()
             self._admission = None

@@ -11,11 +11,6 @@ import re
 from laminar.errors import ConfigError
 from laminar.wire.control import U64_MAX, check_channel_name
 
-FETCH_CHANNEL = "laminar:fetch"
-BLOCKS_CHANNEL = "laminar:blocks"
-INTERNAL_CHANNELS = frozenset({FETCH_CHANNEL, BLOCKS_CHANNEL})
-"""The channels for requests and responses of retained output. Flushes and barriers skip them."""
-
 _WITH_EPOCH = re.compile(r"(.+)@([1-9][0-9]{0,19})", re.DOTALL | re.ASCII)
 
 
@@ -25,8 +20,6 @@ def channel_of(name: str, epoch: int) -> str:
     Raises :class:`~laminar.errors.ConfigError` for an invalid name or epoch.
     """
     check_channel_name(name)
-    if name in INTERNAL_CHANNELS:
-        raise ConfigError(f"the name {name!r} is reserved: choose another")
     if _WITH_EPOCH.fullmatch(name):
         raise ConfigError(f"an exchange name must not include an epoch: {name!r}")
     if not 0 <= epoch <= U64_MAX:

@@ -19,9 +19,8 @@ from laminar.errors import (
 from laminar.model import Incarnation, NodeId, node_uri
 from laminar.net.interfaces import source_host
 from laminar.net.link_failure import LinkEnds, Symptom
-from laminar.net.stream import ByteStream, Network, stalled_at
+from laminar.net.stream import ByteStream, stalled_at
 from laminar.net.tls import certified
-from laminar.security.keyring import Keyring
 from laminar.wire import control
 from laminar.wire.credentials import Credentials
 from laminar.wire.dial_budget import DialBudget
@@ -86,14 +85,12 @@ class Dialler:
         local: NodeId,
         incarnation: Incarnation,
         config: ShuffleConfig,
-        keyring: Keyring | None,
-        network: Network | None,
+        credentials: Credentials,
     ) -> None:
-        """Raises :class:`~laminar.errors.ConfigError` if the credentials cannot be loaded."""
         self._local = local
         self._incarnation = incarnation
         self._config = config
-        self._credentials = Credentials(config, keyring, network)
+        self._credentials = credentials
 
     async def dial(self, peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
         """Make one attempt, limited by ``budget``, to connect to ``peer`` at ``addr``.

@@ -26,7 +26,9 @@ MAGIC = b"LMNR"
 _TLS = (b"\x15\x03", b"\x16\x03")
 """The first bytes of a TLS alert record and of a TLS handshake record."""
 VERSION_MIN = 4
-VERSION_MAX = 4
+VERSION_MAX = 5
+FETCH_VERSION = 5
+"""The first version with connections that fetch retained output."""
 TOO_OLD_ADVICE: Final = (
     "upgrade its cluster to Laminar 0.7.0 first, or stop all nodes and upgrade them together"
 )
@@ -82,6 +84,9 @@ class Kind:
     RATE: Final = 30
     REQUEST: Final = 31
     GRANT: Final = 32
+    FETCH: Final = 33
+    DROP: Final = 34
+    BLOCKS: Final = 35
 
 
 KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if name.isupper()}
@@ -101,6 +106,8 @@ class Flag:
     """On a WATERMARK: the sender is idle."""
     NO_ROWS: Final = 16
     """On a CREDIT: the consumer needs no more rows."""
+    MEASURE: Final = 32
+    """On a BLOCKS: the holder wants RATE frames."""
 
 
 Body: TypeAlias = bytes | pa.Buffer

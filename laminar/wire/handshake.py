@@ -106,7 +106,7 @@ class ServerHandshake:
         self._hello = hello = control.decode_hello(body)
         if hello.cluster != self._config.cluster:
             raise ProtocolError("cluster", f"this node's cluster is not {hello.cluster!r}")
-        if hello.node == self._local and hello.purpose is not Purpose.PROBE:
+        if hello.node == self._local and hello.purpose in (Purpose.DATA, Purpose.BUS):
             raise ProtocolError("identity", f"{hello.node} is this node's own id")
         uri = node_uri(hello.cluster, hello.node)
         if self.certified is not None and uri not in self.certified:

@@ -8,9 +8,17 @@ from collections.abc import Sequence
 from laminar.errors import ProtocolError, StreamBrokenError
 from laminar.net.stream import ByteStream, receive_exactly
 from laminar.wire import control
-from laminar.wire.frames import PREFACE, Frame, FrameDecoder, Kind, encode_preface, negotiate
+from laminar.wire.frames import (
+    FETCH_VERSION,
+    PREFACE,
+    Frame,
+    FrameDecoder,
+    Kind,
+    encode_preface,
+    negotiate,
+)
 from laminar.wire.handshake import ClientHandshake, ServerHandshake
-from laminar.wire.messages import NONCE_BYTES, Hello
+from laminar.wire.messages import NONCE_BYTES, Hello, Purpose
 
 
 async def introduce(
@@ -24,7 +32,8 @@ async def introduce(
     introduction = ClientHandshake(hello, keys, secrets.token_bytes(NONCE_BYTES))
     await stream.send_vectored([encode_preface(), introduction.frame])
     introduction.peer_preface = await receive_exactly(stream, PREFACE.size)
-    negotiate(introduction.peer_preface)
+    if negotiate(introduction.peer_preface) < FETCH_VERSION and hello.purpose is Purpose.FETCH:
+        raise ProtocolError("release", "it runs Laminar 0.7.0 or older: upgrade it")
     decoder = FrameDecoder(refuse_data)
     decoder.open_for_data(refuse_data, 0)
     frames = await receive_frames(stream, decoder)

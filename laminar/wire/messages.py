@@ -107,6 +107,8 @@ class Purpose(IntEnum):
     """Messages of the control bus, both ways."""
     PROBE = 2
     """A single status request; starts no session."""
+    FETCH = 3
+    """Requests for retained output, each followed by its response. The reader need be no node."""
 
 
 Unsigned: TypeAlias = Annotated[int, Meta(ge=0)]

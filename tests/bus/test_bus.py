@@ -17,6 +17,7 @@ from laminar.net.tcp import TcpNetwork
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate
 from laminar.wire.acceptor import Acceptor
+from laminar.wire.credentials import Credentials
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
@@ -70,7 +71,7 @@ class Buses:
     async def _run(self, name, *, task_status):
         node, host, rng = node_id(name), self.network.host(name), random.Random(name)
         incarnation = Incarnation(1)
-        dialler = Dialler(node, incarnation, SHUFFLE, None, host)
+        dialler = Dialler(node, incarnation, SHUFFLE, Credentials(SHUFFLE, None, host))
         async with (
             Acceptor(node, f"{name}:1", config=SHUFFLE, network=host, rng=rng) as acceptor,
             Bus(node, incarnation, dialler.dial, rng, SHUFFLE, self._config) as bus,
@@ -179,7 +180,9 @@ def test_stalled_peer_fills_only_its_own_queue():
 @limited
 async def test_peer_that_never_reads_does_not_delay_others():
     long_timeout = ShuffleConfig(keepalive_timeout_s=2 * TEST_LIMIT_S)
-    dialler = Dialler(node_id("a"), Incarnation(1), long_timeout, None, TcpNetwork())
+    dialler = Dialler(
+        node_id("a"), Incarnation(1), long_timeout, Credentials(long_timeout, None, TcpNetwork())
+    )
     async with cluster("b", "c", shuffle=long_timeout, gossip=GossipConfig()) as (b, c):
         await b.bus.wait_connected("c")
         received, refused_in_a_row = c.bus.subscribe("t"), 0

@@ -7,6 +7,7 @@ import sys
 
 import msgspec
 import pytest
+from laminar.shuffle.retained.read_plan import ReadPlan
 
 from fuzz.invariants import InvariantError
 from fuzz.minimise import minimise, wait_status
@@ -29,7 +30,6 @@ from laminar.security.datagram_seal import DatagramSealer
 from laminar.security.replay_window import ReplayWindow
 from laminar.shuffle import window
 from laminar.shuffle.inbound import session
-from laminar.shuffle.retained.read_plan import ReadPlan
 from laminar.wire import control, frames
 from tests.simulation.test_planted_bugs import plant
 

@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 
 import pyarrow as pa
 import pytest
+from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 
 from laminar.errors import OutputLostError
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import messages
-from laminar.shuffle.retained.channels import channel_to, next_frame, schedule
 from laminar.shuffle.retained.messages import PartRequest, Reassembler, Request, trailer
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.row_writer import RowWriter

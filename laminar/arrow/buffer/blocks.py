@@ -17,7 +17,7 @@ import sys
 from array import array
 from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Iterator, Sequence, Set
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol, cast
 
 import numpy as np
 import pyarrow as pa
@@ -44,6 +44,8 @@ BLOCK_OVERHEAD_BYTES: Final = 320
 HASHED_BYTES_MAX: Final = 64 << 10
 """xxhash releases the GIL for more. Getting it back takes longer than hashing a whole block."""
 
+_IN_MEMORY: Final = (pa.Buffer, pa.RecordBatch)
+
 
 class Storage(Protocol):
     """A file with blocks."""
@@ -58,7 +60,8 @@ class Storage(Protocol):
 class Block(NamedTuple):
     """One block, and where it is."""
 
-    place: pa.Buffer | Storage
+    place: pa.Buffer | Storage | pa.RecordBatch
+    """A batch stands for a block that is not yet encoded. Its sizes are estimates."""
     offset: int
     stored_bytes: int
     """Less than ``size_bytes`` if it is stored compressed."""
@@ -82,13 +85,13 @@ class Block(NamedTuple):
     @property
     def is_ready(self) -> bool:
         """Whether loading the block needs neither the disk nor decompression."""
-        return isinstance(self.place, pa.Buffer) and self.stored_bytes == self.size_bytes
+        return isinstance(self.place, _IN_MEMORY) and self.stored_bytes == self.size_bytes
 
     def stored(self, start: int, size: int) -> pa.Buffer:
         """A part of the stored bytes, unverified."""
         if isinstance(self.place, pa.Buffer):
             return self.place.slice(self.offset + start, size)
-        return self.place.read(self.offset + start, size)
+        return cast("Storage", self.place).read(self.offset + start, size)
 
     def load(self) -> pa.Buffer:
         """The IPC messages. Raises ``ProtocolError`` if they are damaged, and ``SpillError``."""
@@ -116,7 +119,7 @@ def in_memory(blocks: Iterable[Block], *, wait: bool = True) -> Iterator[Block]:
     """
     for neighbours in _neighbours(blocks):
         place, start = neighbours[0][:2]
-        if isinstance(place, pa.Buffer):
+        if isinstance(place, _IN_MEMORY):
             yield from neighbours
             continue
         size = neighbours[-1].offset + neighbours[-1].stored_bytes - start
@@ -153,7 +156,7 @@ class Run:
         """The size of the blocks that are in memory."""
         self.stored_bytes = self.largest_bytes = self.size_bytes = 0
         # Not a list of tuples: this stays in memory when the blocks are on disk.
-        places: list[pa.Buffer | Storage] = []
+        places: list[pa.Buffer | Storage | pa.RecordBatch] = []
         numbers, self._starts = array("Q"), array("Q", [0])
         self._table = places, numbers
         for block in blocks:
@@ -179,8 +182,8 @@ class Run:
         self._table = spilled._table  # in one assignment, because other threads may be reading
         self.memory_bytes, self.stored_bytes = 0, spilled.stored_bytes
 
-    def slices(self, start: int, stop: int) -> Iterator[BlockSlice]:
-        """The blocks of a range of rows."""
+    def slices(self, start: int, stop: int, bytes_max: int = 0) -> Iterator[BlockSlice]:
+        """The blocks of a range of rows. Those that are not encoded have up to ``bytes_max``."""
         while start < stop:
             number = bisect_right(self._starts, start) - 1
             block, base = self._block(number), self._starts[number]
@@ -215,25 +218,29 @@ class Run:
 
 
 def select(
-    runs: Sequence[Run], ranges: Iterable[tuple[int, int]], skip: int = 0
-) -> Iterator[tuple[int, BlockSlice]]:
-    """The rows of ``ranges`` of partitions, by partition and then by run, each with its position.
+    runs: Sequence[Run],
+    ranges: Iterable[tuple[int, int]],
+    skip: int = 0,
+    count: int = sys.maxsize,
+    bytes_max: int = 0,
+) -> Iterator[BlockSlice]:
+    """Up to ``count`` rows of ``ranges`` of partitions after the first ``skip``.
 
-    Slices that begin before position ``skip`` are left out.
+    They are ordered by partition and then by run. ``bytes_max`` is that of :meth:`Run.slices`.
     """
     if len(runs) > 1:
         ranges = ((number, number + 1) for bounds in ranges for number in range(*bounds))
-    position = 0
     for first, stop in ranges:
         for run in runs:
             start, end = run.index.span(first, stop)
-            if position + end - start <= skip:
-                position += end - start
+            if end - start <= skip:
+                skip -= max(0, end - start)
                 continue
-            for found in run.slices(start, end):
-                if position >= skip:
-                    yield position, found
-                position += found.stop - found.start
+            start, end, skip = start + skip, min(end, start + skip + count), 0
+            yield from run.slices(start, end, bytes_max)
+            count -= end - start
+            if count <= 0:
+                return
 
 
 def encode(

@@ -7,8 +7,8 @@ of decoding a block follows the size of its rows, however large its dictionaries
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import accumulate
-from typing import Any, Final, NamedTuple
+from itertools import accumulate, groupby
+from typing import Any, Final, NamedTuple, cast
 
 import numpy as np
 import pyarrow as pa
@@ -129,6 +129,20 @@ class BlockDecoder:
         self, slices: Sequence[BlockSlice], concatenator: Concatenator
     ) -> list[pa.RecordBatch]:
         """The rows of ``slices``, in order. Each block is read and decoded once."""
+        batches: list[pa.RecordBatch] = []
+        for is_encoded, group in groupby(slices, _is_encoded):
+            if is_encoded:
+                batches += self._decode_encoded(list(group), concatenator)
+            else:  # copies, because a slice would keep its whole run in memory
+                views = [cast("pa.RecordBatch", found.block.place) for found in group]
+                self._decoder.expect(self._schema)
+                for rows in concatenator.join(views):
+                    batches.append(self._decoder.decode(concatenator.trim(rows).serialize(), False))
+        return batches
+
+    def _decode_encoded(
+        self, slices: Sequence[BlockSlice], concatenator: Concatenator
+    ) -> list[pa.RecordBatch]:
         if len(slices) == 1:
             return [self.decode(slices[0])]
         keys = [found.block.identity for found in slices]
@@ -169,6 +183,10 @@ def excerpt(block: Block, spans: Sequence[tuple[int, int]], concatenator: Concat
         whole = decoder.decode(BlockSlice(block, None, 0, block.rows))
         indices = gather_rows(whole, ranges(starts, stops - starts))
     return resident(concatenator.trim(indices).serialize(), indices.num_rows, 0)
+
+
+def _is_encoded(found: BlockSlice) -> bool:
+    return not isinstance(found.block.place, pa.RecordBatch)
 
 
 def _sliced(batch: pa.RecordBatch, found: BlockSlice) -> pa.RecordBatch:

@@ -40,6 +40,7 @@ from laminar.arrow.buffer.segments import (
     slices,
     totals,
 )
+from laminar.arrow.buffer.sorted_run import SortedRun, sorted_runs
 from laminar.arrow.buffer.spill_area import SpillArea, SpilledBlocks
 from laminar.arrow.buffer.usage import Usage
 from laminar.arrow.codec import Piece, size_of
@@ -354,12 +355,16 @@ class PartitionBuffer:
             spilled_before, extents_before = self.spilled_bytes, len(self._on_disk.extents)
             if self._spilled_runs < len(self._runs):
                 resident = self._runs[self._spilled_runs]
-                run = write(resident.index, resident, self.schema, self._on_disk)
+                encoded: tuple[PartitionIndex, Iterable[Block]] = resident.index, resident
+                if isinstance(resident, SortedRun) and resident.segment is not None:
+                    encoded = self._encoded([resident.segment], resident.size_bytes)
+                run = write(*encoded, self.schema, self._on_disk)
                 self.spilled_bytes = self._on_disk.size_bytes
                 self._add_memory(-resident.memory_bytes)
                 resident.move_to(run)
             elif self._segments:
-                self._runs.append(write(*self._encoded(), self.schema, self._on_disk))
+                encoded = self._encoded(self._segments, self._segment_bytes)
+                self._runs.append(write(*encoded, self.schema, self._on_disk))
                 self.spilled_bytes = self._on_disk.size_bytes
                 self._drop_segments()
             else:
@@ -371,13 +376,15 @@ class PartitionBuffer:
             self._pool.spilled_bytes += self.spilled_bytes - spilled_before
 
     def _seal(self, bytes_min: int = 1) -> None:
-        """For retained output: encode the segments in memory, if they have ``bytes_min``."""
+        """For retained output: make runs of the segments in memory, if they have ``bytes_min``."""
         with self._lock:
             if not self._has_run(bytes_min):
                 return
-            self._runs.append(Run(*self._encoded()))
+            runs: Sequence[Run] = sorted_runs(self._segments, self._concatenator, self._block_bytes)
+            runs = runs or [Run(*self._encoded(self._segments, self._segment_bytes))]
+            self._runs += runs
             self._drop_segments()
-            self._add_memory(self._runs[-1].memory_bytes)
+            self._add_memory(sum(run.memory_bytes for run in runs))
         self._make_room()
 
     def _export(
@@ -386,7 +393,7 @@ class PartitionBuffer:
         """For stored output: pass the segments to ``write`` as a run, unless older rows remain."""
         with self._lock:
             if self._has_run(bytes_min) and not self._runs:
-                write(*self._encoded())
+                write(*self._encoded(self._segments, self._segment_bytes))
                 self._drop_segments()
 
     def _has_run(self, bytes_min: int) -> bool:
@@ -397,14 +404,16 @@ class PartitionBuffer:
         dictionaries = self._concatenator.dictionary_buffers(self._segments[0].batch)
         return self._segment_bytes - sum(dictionaries.values()) >= bytes_min
 
-    def _encoded(self) -> tuple[PartitionIndex, Iterator[Block]]:
+    def _encoded(
+        self, segments: list[Segment], size_bytes: int
+    ) -> tuple[PartitionIndex, Iterator[Block]]:
         if self._is_retained:
-            wanted = min(SHARED_BYTES_MAX, self._segment_bytes // SHARED_BLOCKS)
-            per_read = int(self._segment_bytes * self._read_share)
+            wanted = min(SHARED_BYTES_MAX, size_bytes // SHARED_BLOCKS)
+            per_read = int(size_bytes * self._read_share)
             for_readers = min(blocks.BLOCK_BYTES // 2, per_read // SHARED_BLOCKS_PER_READ)
             self._shared_bytes = max(self._shared_bytes, wanted, for_readers)
         index, batches = merge_blocks(
-            self._segments, self._concatenator, self._block_bytes, self._shared_bytes
+            segments, self._concatenator, self._block_bytes, self._shared_bytes
         )
         return index, blocks.encode(
             batches, self._concatenator, self._block_bytes, self._dictionaries
@@ -440,7 +449,7 @@ class PartitionBuffer:
 
     def _spilled(self, runs: list[Run], partition: int) -> Iterator[pa.RecordBatch]:
         decoder = BlockDecoder(self.schema)
-        for _, found in select(runs, [(partition, partition + 1)]):
+        for found in select(runs, [(partition, partition + 1)]):
             self._check_open()
             try:
                 yield decoder.decode(found)

@@ -55,8 +55,8 @@ from laminar.hosting.local import Piecewise, follow, kill, start
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import ip_of
 from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
-from laminar.security.keyring import Keyring
 from laminar.support.option_names import spell
+from laminar.wire.credentials import Credentials
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialled, Dialler
 from laminar.wire.messages import Purpose
@@ -149,7 +149,7 @@ async def serve(ticket: Ticket, current: _Current) -> None:
     local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
     config = bus_config(ticket.key, options)
     incarnation = Incarnation(time.time_ns())
-    dial = _to_one_process(Dialler(local, incarnation, config, Keyring(config.keys), None).dial)
+    dial = _to_one_process(Dialler(local, incarnation, config, Credentials(config, None)).dial)
     deadline = DriverDeadline(options.reconnect_timeout_s, anyio.current_time())
     dial = _recording_failures(dial, deadline)
     async with Bus(local, incarnation, dial, secrets.SystemRandom(), config) as bus:

@@ -51,6 +51,7 @@ from laminar.net.address import format_addr, parse_addr
 from laminar.security.keyring import Keyring
 from laminar.support import option_names
 from laminar.wire.acceptor import Accepted, Acceptor
+from laminar.wire.credentials import Credentials
 from laminar.wire.dialler import Dialler
 from laminar.wire.messages import Purpose
 
@@ -156,7 +157,7 @@ class RemoteHost(anyio.AsyncContextManagerMixin):
         options = self.network.options
         config = bus_config(self.network.key, options)
         ring, incarnation = Keyring(config.keys), Incarnation(time.time_ns())
-        dial = Dialler(JOB, incarnation, config, ring, None).dial
+        dial = Dialler(JOB, incarnation, config, Credentials(config, ring)).dial
         with anyio.CancelScope(shield=True):
             try:
                 host, listen = await driver_addresses(

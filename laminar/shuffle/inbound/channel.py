@@ -13,7 +13,7 @@ from laminar.shuffle.compression.bodies import CompressedBody
 from laminar.shuffle.statistics import ChannelStatistics
 from laminar.shuffle.window import ReceiveWindow
 from laminar.wire import control
-from laminar.wire.frames import TAG_BYTES, Body, Flag, Frame, Kind
+from laminar.wire.frames import TAG_BYTES, Flag, Frame, Kind
 from laminar.wire.messages import Barrier, ChannelMessage, Data, End, EndSummary, Idle, Watermark
 
 
@@ -114,15 +114,6 @@ class InboundChannel:
         except Exception as error:
             self.close(f"it could not decode a frame: {error}", failed=True)
             raise
-
-    def take_bytes(self, frame: Frame) -> Body:
-        """Like :meth:`take`, for an internal channel, whose bodies are not batches."""
-        self.window.consume(len(frame.body) if frame.kind == Kind.DATA else 0)
-        self.session.schedule_credit(self)
-        if frame.kind != Kind.DATA:
-            raise ProtocolError("kind", f"unexpected frame kind {frame.kind} on {self.name!r}")
-        compressed = compressed_body(frame)
-        return frame.body if compressed is None else compressed.original()
 
     @property
     def expects_data(self) -> bool:

@@ -18,7 +18,7 @@ from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Gone, origin_of
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.shuffle.inbound.unopened import DroppedInputs
-from laminar.wire.channel_name import INTERNAL_CHANNELS, channel_of, split_epoch
+from laminar.wire.channel_name import channel_of, split_epoch
 from laminar.wire.control import REFUSED
 from laminar.wire.messages import Close
 
@@ -129,7 +129,7 @@ class Inboxes:
         """
         return {
             name
-            for name in {channel.name for channel in waiting} - INTERNAL_CHANNELS
+            for name in {channel.name for channel in waiting}
             if not any(
                 name in session.channels and session.channels[name].batches for session in sessions
             )
@@ -185,8 +185,6 @@ class Inboxes:
         """
         if reason := self._epochs.stale_reason(channel):
             raise ChannelClosedError(reason)
-        if channel in INTERNAL_CHANNELS and channel not in self._claimed:
-            raise ChannelClosedError("it has no retained output")
         inbox = self.of(channel)
         if session.incarnation < inbox.expected.get(session.peer, 0):
             raise ChannelClosedError(_too_late(session.peer))

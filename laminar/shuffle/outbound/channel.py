@@ -34,9 +34,8 @@ from laminar.shuffle.outbound.broadcast import Position, SharedData, SharedPiece
 from laminar.shuffle.outbound.budget import ChannelAccount, SendBudget, has_slices
 from laminar.shuffle.outbound.wait_time import Blocked
 from laminar.shuffle.statistics import OutboundChannelStatistics
-from laminar.shuffle.window import SendBuffer, SendWindow
+from laminar.shuffle.window import SendWindow
 from laminar.wire import control
-from laminar.wire.channel_name import INTERNAL_CHANNELS
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
 from laminar.wire.messages import Barrier, Data, End, EndSummary, Idle, Watermark
 
@@ -92,7 +91,8 @@ class OutboundChannel:
         """The total time that senders waited for credit; the driver maintains it."""
         self.begins_behind = window.consumed
         """All frames of this channel have higher sequence numbers than this."""
-        self.internal = name in INTERNAL_CHANNELS
+        self.is_probe = False
+        """Whether the channel is empty, and flushes and barriers skip it."""
         self.fails_with_session = False
         """Whether the channel fails with the peer's session, even if everything was consumed."""
         self.exposed_rows = self._rows = 0
@@ -338,18 +338,6 @@ class OutboundChannel:
         self._push_body(body, 1, compressible, piece.saved_bytes)
         self._in_step_with = piece.position
         self._encoder.restart()
-
-    def push_bytes(
-        self, buffers: Sequence[SendBuffer], size: int, compressible: CompressibleBody | None
-    ) -> None:
-        """Queue a body of an internal channel; ``buffers`` of less than ``size`` are compressed."""
-        length = sum(map(len, buffers))
-        flags = Flag.COMPRESSED if length < size else 0
-        header = HEADER.pack(length, Kind.DATA, flags, self.number, self.window.next_sequence)
-        frame = header, *buffers
-        self.window.push(size, HEADER_BYTES + length, frame, compressible, size - length)
-        self._data_bytes += size
-        self.settle()
 
     def push_message(self, message: Barrier | Watermark | End) -> None:
         """Queue a control message, behind everything queued so far."""

@@ -176,7 +176,7 @@ class ChannelTable:
         if not channel.released:
             channel.error = error = self._closed_error(channel.name, reason)
             self.stopped.append((channel.name, error))
-            if not channel.internal:
+            if not channel.is_probe:
                 self._note_over(channel.name, reason)
                 self.losses.add(channel.name, error)
         elif channel.handed_over and reason.startswith(REFUSED):
@@ -205,7 +205,7 @@ class ChannelTable:
                 channel.fails_with_session and channel.known and not channel.finished
             ):
                 channel.error = error
-                if channel.handed_over or not (channel.released or channel.internal):
+                if channel.handed_over or not (channel.released or channel.is_probe):
                     self.losses.add(channel.name, error)
             if channel.error or channel.finished:
                 self._remove(channel)
@@ -247,14 +247,14 @@ class ChannelTable:
 
     def _remove(self, channel: OutboundChannel) -> None:
         del self.by_name[channel.name], self.by_number[channel.number]
-        self._removed_queued += 0 if channel.internal else channel.queued
+        self._removed_queued += 0 if channel.is_probe else channel.queued
         channel.free()
         self._sequence = max(self._sequence, channel.window.next_sequence)
 
     @property
     def public(self) -> Iterator[OutboundChannel]:
         """The channels of users, which flushes wait for."""
-        return (channel for channel in self.by_name.values() if not channel.internal)
+        return (channel for channel in self.by_name.values() if not channel.is_probe)
 
     @property
     def used(self) -> bool:

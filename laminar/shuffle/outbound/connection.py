@@ -11,7 +11,6 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
-from math import inf
 from weakref import WeakKeyDictionary
 
 import anyio
@@ -155,9 +154,7 @@ class Link:
         """Wait until ``offer`` has found room on ``channel``; raises the channel's loss."""
         self._check_open(channel)
         if not offer():
-            # A stalled fetch is reported by its reader.
-            warning_s = inf if channel.internal else self._config.stall_warning_s
-            stall = SendStall(channel.name, self.session.peer, warning_s)
+            stall = SendStall(channel.name, self.session.peer, self._config.stall_warning_s)
             with blocked(channel):
                 while not offer():
                     if channel.limit_bytes < channel.window.window_bytes:
@@ -188,14 +185,10 @@ class Link:
         for batch in batches_to_send(message.batch):
             channel.check_schema(batch.schema)  # fail before waiting for credit
             for piece in channel.pieces(batch):
-                await self.wait_capacity(channel, piece.size)
+                await self._queue(channel, partial(channel.has_capacity, piece.size))
                 for part in channel.within_budget(piece):
                     offer = partial(self.session.offer_piece, channel, part)
                     await self._queue(channel, offer)
-
-    async def wait_capacity(self, channel: OutboundChannel, size: int) -> None:
-        """Wait until ``channel`` is empty or has room for ``size`` bytes; raises its loss."""
-        await self._queue(channel, partial(channel.has_capacity, size))
 
     def release(self, channel: str, *, drop: bool, failure: str = "") -> None:
         """Release ``channel``, which has no users left; senders waiting on it get an error."""
@@ -330,7 +323,7 @@ class Link:
         """Report those of ``channels`` that ``error`` has failed, as no send may follow."""
         lost = [channel for channel in channels if channel.error is error]
         unawaited = [
-            repr(failed.name) for failed in lost if not (failed.waiting or failed.internal)
+            repr(failed.name) for failed in lost if not (failed.waiting or failed.is_probe)
         ]
         if unawaited and not self._draining:
             _log.warning("data on %s may not have arrived: %s", ", ".join(unawaited), error)

@@ -82,11 +82,6 @@ class Connector:
         return LinkEnds(self._local, self._session.peer, self.addr, "TCP", source_host(self.addr))
 
     @property
-    def is_refused(self) -> bool:
-        """Whether the connector is dialling, and the peer's host refused the last attempt."""
-        return self.failing and self._last_symptom is Symptom.REFUSED
-
-    @property
     def outlasts_close(self) -> bool:
         """Whether a closing sender lets the dialling go on after ``close_timeout_s``."""
         return self._config.close_outlasts_outages and self._last_symptom in OUTAGE_SYMPTOMS
@@ -112,7 +107,7 @@ class Connector:
             if self._attempt.cancel_called:
                 failures, self.budget = 0, DialBudget(self._config)
         error = self.give_up(exceeded_s)
-        if self._session.undelivered:
+        if self._session.outstanding:
             raise error
         if self._session.waits_for_peer and not self._session.is_established:
             _log.warning("%s", error)  # a channel is open, but no send has failed yet
@@ -170,7 +165,7 @@ class Connector:
     async def _dial(self, budget: DialBudget) -> Connected:
         """Connect and perform the handshake, once."""
         session = self._session
-        if session.undelivered:  # the handshake releases the GIL dozens of times
+        if session.outstanding:  # the handshake releases the GIL dozens of times
             GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
         stream = await self._network.connect(self.addr)
         if not session.is_established:

@@ -119,7 +119,7 @@ class OutboundSession:
     def open_probe(self, name: str) -> None:
         """Open an empty channel that flushes and barriers skip, to see if the peer stops it."""
         channel = self.channel(name)
-        channel.internal = channel.kept = True
+        channel.is_probe = channel.kept = True
 
     def announce_again(self, name: str) -> None:
         """Make the channel ``name`` a reason to reconnect, even if it has nothing to deliver."""
@@ -233,11 +233,6 @@ class OutboundSession:
         return self.flushed < self._flush_wanted or self._table.used
 
     @property
-    def undelivered(self) -> bool:
-        """Like :attr:`outstanding`, but including the internal channels."""
-        return self.outstanding or any(channel.used for channel in self.channels.values())
-
-    @property
     def unconsumed(self) -> str:
         """A human-readable summary of the data that the peer has not consumed."""
         used = {name: c.used_bytes for name, c in self.channels.items() if c.used}
@@ -246,7 +241,7 @@ class OutboundSession:
     @property
     def waits_for_peer(self) -> bool:
         """Whether anything is outstanding, including an unannounced channel."""
-        return self.undelivered or any(not c.announced for c in self.channels.values())
+        return self.outstanding or any(not c.announced for c in self.channels.values())
 
     @property
     def unused(self) -> bool:

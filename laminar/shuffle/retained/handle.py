@@ -10,7 +10,7 @@ from __future__ import annotations
 import operator
 import sys
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -18,8 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.segments import Numbers, narrowed
-from laminar.arrow.fixed_schema import FixedSchema
-from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError, SchemaError
+from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError
 from laminar.model import NodeId
 from laminar.partition.fingerprint import agree
 from laminar.shuffle.retained import origins
@@ -29,12 +28,13 @@ from laminar.support.redaction import without_secrets
 
 ALL_ROWS: Final = range(sys.maxsize)
 
-HANDLE_VERSION: Final = 3
-"""Version 2 adds the sources of a merge and the owner, and 3 the index of a stored output."""
+HANDLE_VERSION: Final = 4
+"""Version 2 adds the sources of a merge and the owner, 3 the index of a stored output, and 4 the
+holder's address and cluster."""
 
 NO_PARTITIONS: Final = np.empty(0, np.uint8)
 
-_UNKNOWN_INCARNATION: Final = -1
+UNKNOWN_INCARNATION: Final = -1
 """Marks a handle from ``ShuffleOutput.sources``, which identifies an output but cannot be read."""
 
 Partitions: TypeAlias = int | Iterable[int]
@@ -53,6 +53,14 @@ class Layout(NamedTuple):
     """The (setting, value) pairs that determine the partition of a key."""
 
 
+class Holder(NamedTuple):
+    """The process from which an output is fetched."""
+
+    node: NodeId
+    addr: str
+    """Its advertised address; empty if only the membership can tell."""
+
+
 class Location(NamedTuple):
     """The holder and id of an output, and the sizes from which a reader plans its requests."""
 
@@ -69,6 +77,13 @@ class Location(NamedTuple):
     """The size of the shared header blocks, which contain dictionaries."""
     shared_bytes: int = 0
     """The estimated extra bytes in a fetch of a partition range, as neighbours share blocks."""
+    addr: str = ""
+    cluster: str = ""
+
+    @property
+    def holder(self) -> Holder:
+        """The process that has the output."""
+        return tuple.__new__(Holder, (self.node, self.addr))  # twice as fast as calling the class
 
 
 class ShuffleOutput:
@@ -81,6 +96,7 @@ class ShuffleOutput:
     """
 
     __slots__ = (
+        "_checked",
         "_index",
         "_layout",
         "_location",
@@ -102,6 +118,8 @@ class ShuffleOutput:
         owner: NodeId | None = None,
         index: StoredIndex | None = None,
     ) -> None:
+        self._checked: Any = None
+        """What ``ReadOptions.of`` has found for the latest list that began with this handle."""
         self._index = index
         """Where the blocks are in the store; ``None`` if a node holds them."""
         self._layout = _intern_layout(layout)
@@ -198,7 +216,7 @@ class ShuffleOutput:
         for setting, value in self._layout.fingerprint:
             other_value = other_settings.get(setting, value)
             if not agree(setting, value, other_value):
-                raise _mismatch_error(setting, self, value, other, other_value)
+                raise mismatch_error(setting, self, value, other, other_value)
 
     @property
     def _origins(self) -> Origins:
@@ -295,7 +313,7 @@ class ShuffleOutput:
 
 def unreadable_handle(layout: Layout, node: NodeId, output_id: bytes) -> ShuffleOutput:
     """Build a handle that identifies an output but cannot be read."""
-    location = Location(node, _UNKNOWN_INCARNATION, output_id)
+    location = Location(node, UNKNOWN_INCARNATION, output_id)
     return ShuffleOutput(layout, location, output_id, NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
 
 
@@ -321,7 +339,7 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         raise NewerFormatError(
             f"this output handle has version {version}, from a newer release of Laminar: upgrade"
         )
-    layout, location, origin, selected, rows, sizes, owner, index = _migrated(version, state)
+    layout, location, origin, selected, rows, sizes, owner, index = _migrated(state)
     if selected:
         selected = _unpack_array_cached(*selected)  # many handles select the same partitions
     return ShuffleOutput(
@@ -336,9 +354,9 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
     )
 
 
-def _migrated(version: int, state: tuple[Any, ...]) -> tuple[Any, ...]:
-    """The ``state`` in the latest version. Each version has added one optional field."""
-    return state + (None,) * (HANDLE_VERSION - version)
+def _migrated(state: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The ``state`` in the latest version. Versions have only added optional fields."""
+    return (*state, None, None)[:8]
 
 
 def _pack_array(array: Numbers | None) -> tuple[str, bytes] | None:
@@ -402,65 +420,7 @@ def as_handle_list(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[Shu
     return handles
 
 
-def check_compatible(outputs: Sequence[ShuffleOutput], schema: pa.Schema) -> None:
-    """Check that all ``outputs`` have ``schema`` and partition their keys in the same way.
-
-    Raises ``PartitionerMismatchError`` and ``SchemaError``.
-    """
-    expected_schema = FixedSchema(schema)
-    output_by_layout = {output._layout: output for output in outputs}
-    first_by_shuffle: dict[str, ShuffleOutput] = {}
-    for output in output_by_layout.values():
-        outputs[0].check_copartitioned(output)
-        try:
-            expected_schema.check(output.schema)
-        except SchemaError as error:
-            raise SchemaError(f"{output} has another schema than the read: {error}") from None
-        first = first_by_shuffle.setdefault(output.name, output)
-        if first._layout.key_positions != output._layout.key_positions:
-            first_keys = _key_names(first, schema)
-            output_keys = _key_names(output, schema)
-            raise _mismatch_error("the key columns", first, first_keys, output, output_keys)
-
-
-def check_readable(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
-    """Raise ``ConfigError`` unless every handle describes the ``wanted`` partitions."""
-    for output in outputs:
-        if output._location.incarnation == _UNKNOWN_INCARNATION:
-            raise ConfigError(
-                f"{output} is from the sources of a handle, which only identify outputs: pass the "
-                "handle that write_shuffle returned"
-            )
-        if output._selected is not None:
-            output._partition_stats(wanted)  # raises if a partition is missing
-
-
-def check_no_duplicate_rows(outputs: Sequence[ShuffleOutput], wanted: Numbers | None) -> None:
-    """Raise ``ConfigError`` if two handles would deliver the same partition of one source."""
-    if origins.are_disjoint(output._origins for output in outputs):
-        return
-
-    # Handles may share a source if they select different partitions.
-    handles_by_source: dict[bytes, list[ShuffleOutput]] = {}
-    for output in outputs:
-        for source_id, _ in origins.members(output._origins):
-            handles_by_source.setdefault(source_id, []).append(output)
-    for handles in handles_by_source.values():
-        if len(handles) == 1:
-            continue
-        partitions = np.concatenate([handle._partition_stats(wanted)[0] for handle in handles])
-        if len(np.unique(partitions)) < len(partitions):
-            raise ConfigError(
-                f"{handles[0]} and {handles[1]} have the same rows, which would be duplicated: "
-                "pass one handle per task, and no source beside its merged output or its copy"
-            )
-
-
-def _key_names(output: ShuffleOutput, schema: pa.Schema) -> list[str]:
-    return [schema.names[position] for position in output._layout.key_positions]
-
-
-def _mismatch_error(
+def mismatch_error(
     setting: str,
     first: ShuffleOutput,
     first_value: object,

@@ -19,8 +19,8 @@ from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import ConfigError, SpillError
 from laminar.model import NodeId
 from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.losses import output_lost_error
 from laminar.shuffle.retained.output import Output, merge_memory
-from laminar.shuffle.retained.read_plan import output_lost_error
 from laminar.shuffle.retained.store import OutputStore
 
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 import logging
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from functools import lru_cache
 from itertools import accumulate
 from threading import Lock
-from typing import Final
+from typing import Final, cast
 
 import numpy as np
 import pyarrow as pa
@@ -24,12 +24,12 @@ from laminar.arrow.buffer.merging import MergeMemory, chain_starts
 from laminar.arrow.buffer.partition_buffer import BufferPool, PartitionBuffer
 from laminar.arrow.buffer.segments import Numbers, Step, narrowed, segments_of
 from laminar.arrow.buffer.usage import Usage
+from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
-from laminar.shuffle.retained.messages import PartRequest, Selection
+from laminar.shuffle.retained.messages import Ranges
 from laminar.shuffle.retained.origins import Origins
-from laminar.shuffle.retained.response import select_slices
 from laminar.shuffle.stored.index import StoredIndex
 
 _log = logging.getLogger(__name__)
@@ -176,15 +176,23 @@ class Output:
 
     # -- reading ---------------------------------------------------------------------------
 
-    def runs(self) -> list[Run] | None:
-        """Return the runs, or ``None`` if the output is unfinished or dropped."""
+    def runs(self, ranges: Ranges | None = None) -> list[Run] | None:
+        """Return the runs that may have ``ranges``; ``None`` if it is unfinished or dropped."""
         if self._bare_handle is None or self.buffer is None:
             return None
         # A concurrent drop sets the error and then replaces the list, so read the list first.
         runs = self.buffer._runs
         if self.buffer._error is not None:
             return None
+        if ranges and len(runs) > 1:  # of the many runs of a merged output, few have the rows
+            first_run = bisect_left(self._max_partition_up_to_run, min(ranges)[0])
+            return runs[first_run : bisect_left(self._min_partition_from_run, max(ranges)[1])]
         return runs
+
+    @property
+    def concatenator(self) -> Concatenator:
+        """The concatenator of an output that has rows."""
+        return cast("PartitionBuffer", self.buffer)._concatenator
 
     def handle(self) -> ShuffleOutput | None:
         """Rebuild the handle, or return ``None`` if the output is unfinished or dropped."""
@@ -193,19 +201,6 @@ class Output:
             return None
         rows, sizes = _partition_totals(runs, self._bare_handle.partitions, self._selected)
         return self._bare_handle._with_partitions(self._selected, rows, sizes)
-
-    def select(self, part: PartRequest, known_headers: Container[int]) -> Selection | None:
-        """Answer ``part``, or return ``None`` if the output is unfinished or dropped."""
-        runs = self.runs()
-        if runs is None or self.buffer is None:
-            return None
-        if part.ranges:
-            # A merged output has many runs, of which few contain the requested partitions.
-            range_starts, range_stops = zip(*part.ranges, strict=True)
-            first_run = bisect_left(self._max_partition_up_to_run, min(range_starts))
-            stop_run = bisect_left(self._min_partition_from_run, max(range_stops))
-            runs = runs[first_run:stop_run]
-        return select_slices(runs, part, self.buffer._concatenator, known_headers)
 
 
 @lru_cache(maxsize=1024)  # one warning, however many outputs the shuffle has

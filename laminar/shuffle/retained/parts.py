@@ -1,7 +1,8 @@
 """Splits a read into *parts* of similar size, and groups parts into requests. Pure.
 
 A part is the unit of prefetching. The sizes in the handles determine the parts: small partitions
-of one output share a part, and a large partition is split by rows. With parts of 2 MiB::
+of neighbouring outputs on one holder share a part, and a large partition is split by rows. With
+parts of 2 MiB::
 
     partition   0       1       2       3
     size        0.5     0.5     1       4 MiB
@@ -11,30 +12,26 @@ of one output share a part, and a large partition is split by rows. With parts o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Final, TypeAlias
+from dataclasses import dataclass, field
+from typing import Any, Final, Protocol, TypeAlias
 
-from laminar.arrow.buffer.blocks import BlockSlice
 from laminar.arrow.buffer.segments import Numbers
-from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.errors import LaminarError
+from laminar.shuffle.retained.decoder import Rows
+from laminar.shuffle.retained.handle import Holder, ShuffleOutput
 from laminar.shuffle.retained.messages import (
     PARTITIONS_MAX,
-    PARTS_MAX,
-    PartRequest,
+    PIECES_MAX,
+    Piece,
     Ranges,
-    Selection,
+    without_rows,
 )
-from laminar.shuffle.stored.index import BlockRows, Blocks, StoredIndex
+from laminar.shuffle.stored.index import BlockRows, StoredIndex
 
-PART_BYTES: Final = 2 << 20
-"""The smallest size of a part that memory permits. Each part costs a request and several thread
-switches, which take as long as copying 1 MiB."""
+PARTS_AHEAD: Final = 4
+"""The number of full-size parts that a read prefetches."""
 
-# The number of full-size parts that a read prefetches.
-PARTS_AHEAD_MIN: Final = 2
-PARTS_AHEAD_MAX: Final = 4
-
-PART_REDUCTION_MAX: Final = 8
+HALVINGS_MAX: Final = 3
 """With the default budget, the smallest part then has one block."""
 
 PART_TO_HEADER_RATIO_MIN: Final = 8
@@ -45,113 +42,197 @@ PART_PARTITIONS_MAX: Final = 1024
 STORED_PART_BYTES: Final = 16 << 20
 """The size of a part of a stored output, after decompression. Each request is billed."""
 
-Delivery: TypeAlias = tuple[ShuffleOutput, list[BlockSlice]]
-"""Fetched rows of one output, not yet decoded."""
+Losses: TypeAlias = dict[bytes | Holder, str]
+"""Why an output with this id, or all outputs of this holder, cannot be read."""
+
+
+class Consumer(Protocol):
+    """What waits for parts."""
+
+    failure: LaminarError | None
+
+    def notice(self, part: Part) -> None:
+        """Take note of the answer to ``part``, in any thread."""
 
 
 @dataclass(slots=True, eq=False)
 class Part:
-    """Rows of one output that are requested together: a group of partitions, or a piece of one."""
+    """Consecutive rows of a read that come from one source.
 
-    output: ShuffleOutput
-    request: PartRequest
-    group_rows: int
-    """The row count of the requested partitions, including the rows of their other parts."""
-    wanted_rows: range
-    """The positions, among ``group_rows``, of the rows that the whole read delivers."""
-    is_first: bool
-    """Whether no earlier answer has rows of the same partitions."""
-    selection: Selection | None = None
-    """The holder's answer, once it has arrived."""
-    on_whole_answer: Callable[[list[BlockSlice]], object] | None = None
-    """Called with all ``group_rows``, including the unwanted ones, if one answer has them."""
+    The source calls :meth:`resolve` or :meth:`fail`, in any thread. All else belongs to the read.
+    """
+
+    outputs: list[ShuffleOutput]
+    pieces: list[Piece]
+    """The rows that are missing."""
+    rows: int = 0
+    """Their number."""
+    size_bytes: int = 0
+    partitions: int = 0
     stored_rows: Sequence[BlockRows] = ()
     """For a stored output: the rows of its blocks."""
-    decoded_bytes: int = 0
-    """For a stored output: the size after decompression, which ``request`` does not include."""
+    read: Callable[[], Consumer | None] | None = None
+    """A weak reference; ``None`` for a part that is fetched ahead of its read."""
+    is_requested: bool = False
+    fetch: Any = None
+    """The pending fetch, if the consumer's thread has sent it."""
+    answer: list[Rows] | None = None
+    """The rows that have arrived, and are not yet delivered."""
+    lost: Losses = field(default_factory=dict)
+    error: LaminarError | None = None
 
     @classmethod
     def existence_check(cls, output: ShuffleOutput) -> Part:
-        """Build a part without rows, which asks whether the holder still has ``output``."""
-        request = PartRequest(output._location.id, ranges=[], start=0, stop=0, bytes_max=0)
-        return cls(output, request, group_rows=0, wanted_rows=range(0), is_first=True)
+        """Build a part without rows, which asks whether ``output`` still exists."""
+        return cls([output], [(output._location.id, [], 0, 0)])
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether a read may still need the answer."""
+        return self.read is None or ((read := self.read()) is not None and read.failure is None)
+
+    def resolve(self, answer: list[Rows], rows: int, lost: Losses) -> None:
+        """Record the first ``rows`` of the missing ones, and what the source has ``lost``."""
+        self.rows, self.fetch = self.rows - rows, None
+        if self.rows and rows:
+            self.pieces = without_rows(self.pieces, rows)
+        if lost:  # a request also has the parts of other reads
+            own = {self.outputs[0]._location.holder, *(piece[0] for piece in self.pieces)}
+            self.lost = {key: reason for key, reason in lost.items() if key in own}
+        self.answer = answer
+        self._notify()
+
+    def fail(self, error: LaminarError) -> None:
+        """Record an error that writing the outputs again would not repair."""
+        self.error, self.fetch = error, None
+        self._notify()
+
+    def _notify(self) -> None:
+        if self.read is not None and (read := self.read()) is not None:
+            read.notice(self)
 
 
 @dataclass(slots=True)
-class _PartitionGroup:
-    """Non-empty partitions of one output: several that fit in a part, or a single larger one."""
+class PartSize:
+    """The size of a read's next part."""
 
-    ranges: Ranges
-    partitions: int = 0
-    rows: int = 0
-    size_bytes: int = 0
+    usual_bytes: int
+    halvings: int = 0
+    """Set while the node's reads exceed their budget, because each may still have a part."""
 
-
-@dataclass(slots=True)
-class _OpenRequest:
-    """The parts that are collected for the next request to a holder."""
-
-    parts: list[Part]
-    partitions: int = 0
-    size_bytes: int = 0
-
-
-def part_size(prefetch_bytes: int) -> int:
-    """Return the target size of the parts of a read that prefetches ``prefetch_bytes``."""
-    smallest = max(1, prefetch_bytes // PARTS_AHEAD_MAX)
-    largest = prefetch_bytes // PARTS_AHEAD_MIN
-    return max(smallest, min(PART_BYTES, largest))
-
-
-def part_size_among(open_reads: int, prefetch_bytes: int, outputs: Sequence[ShuffleOutput]) -> int:
-    """Reduce :func:`part_size`, because each open read may hold a part whatever the budget."""
-    usual, share = part_size(prefetch_bytes), prefetch_bytes // open_reads
-    if share >= usual:
-        return usual
-    header_bytes = max((output._location.header_bytes for output in outputs), default=0)
-    smallest = max(1, usual // PART_REDUCTION_MAX, PART_TO_HEADER_RATIO_MIN * header_bytes)
-    return min(usual, max(share, smallest))
+    def of(self, output: ShuffleOutput) -> int:
+        """Return the size for ``output``. A part comes with dictionaries, and has a whole block."""
+        location, size = output._location, self.usual_bytes
+        if self.halvings:
+            smallest = min(size, PART_TO_HEADER_RATIO_MIN * location.header_bytes)
+            size = max(size >> min(self.halvings, HALVINGS_MAX), smallest)
+        return max(1, size, location.largest_bytes)
 
 
 def split_into_parts(
-    outputs: Sequence[ShuffleOutput], partitions: Numbers | None, rows: range, part_bytes: int
+    outputs: Sequence[ShuffleOutput], partitions: Numbers | None, rows: range, size: PartSize
 ) -> Iterator[Part]:
     """Yield the parts of a read in the order of delivery, for the rows at positions ``rows``."""
-    position = 0
+    start, stop = rows.start, rows.stop  # relative to the next group of partitions
+    single = partitions.item() if partitions is not None and len(partitions) == 1 else None
+    part, holder = Part([], []), None
     for output in outputs:
+        location = output._location
         if output._index is not None:
+            if part.rows:
+                yield part
+                part = Part([], [])
             numbers, row_counts, _ = output._partition_stats(partitions)
-            wanted_rows = range(rows.start - position, rows.stop - position)
-            yield from _stored_parts(output, output._index, numbers, wanted_rows)
-            position += int(row_counts.sum())
+            yield from _stored_parts(output, output._index, numbers, range(start, stop), size)
+            start, stop = start - int(row_counts.sum()), stop - int(row_counts.sum())
             continue
-        # Each part is sent with its dictionaries, so it should not be smaller than any block.
-        target_bytes = max(part_bytes, output._location.largest_bytes)
-        for group in _group_partitions(output, partitions, target_bytes):
-            start = max(0, rows.start - position)
-            stop = min(group.rows, rows.stop - position)
-            position += group.rows
-            if start < stop:
-                yield from _split_group(output, group, range(start, stop), target_bytes)
+        target_bytes = size.of(output)
+        if single is not None and output._selected is None:  # the usual read, without arrays
+            groups: Iterable[tuple[Ranges, int, int, int]] = (
+                ([(single, single + 1)], 1, output._rows.item(single), output._sizes.item(single)),
+            )
+        else:
+            groups = _groups(output, partitions, target_bytes)
+        for ranges, count, group_rows, group_bytes in groups:
+            first, end = max(0, start), min(group_rows, stop)
+            start, stop = start - group_rows, stop - group_rows
+            while first < end:
+                # Equal shares, so that no small part remains.
+                left_bytes = group_bytes * (end - first) // group_rows
+                shares = max(1, round(left_bytes / target_bytes))
+                piece_rows, piece_bytes = -(-(end - first) // shares), left_bytes // shares
+                if location.header_bytes or location.shared_bytes:
+                    piece_bytes = _with_overhead(output, piece_bytes, len(ranges), target_bytes)
+                if part.rows and (
+                    part.size_bytes + piece_bytes > target_bytes
+                    or part.partitions + count > PART_PARTITIONS_MAX
+                    or holder != location.holder
+                ):
+                    yield part
+                    part, target_bytes = Part([], []), size.of(output)
+                    continue
+                holder = location.holder
+                part.outputs.append(output)
+                part.pieces.append((location.id, ranges, first, first + piece_rows))
+                part.rows += piece_rows
+                part.size_bytes += piece_bytes
+                part.partitions += count
+                first += piece_rows
+    if part.rows:
+        yield part
+
+
+def _with_overhead(output: ShuffleOutput, size_bytes: int, ranges: int, bytes_max: int) -> int:
+    """A response also has dictionaries, and rows of other partitions that share its blocks."""
+    location = output._location
+    size_bytes += min(location.header_bytes, bytes_max)
+    size_bytes += min(ranges * location.shared_bytes, bytes_max)
+    return min(size_bytes, location.stored_bytes)
+
+
+def _groups(
+    output: ShuffleOutput, wanted: Numbers | None, target_bytes: int
+) -> Iterator[tuple[Ranges, int, int, int]]:
+    """Yield non-empty partitions, with their number, rows and bytes: small ones, or one large."""
+    stats = output._partition_stats(wanted)
+    (non_empty,) = stats[1].nonzero()
+    ranges: Ranges = []
+    count = group_rows = group_bytes = 0
+    for partition, rows, size in zip(*(each[non_empty].tolist() for each in stats), strict=True):
+        if ranges and (group_bytes + size > target_bytes or count == PART_PARTITIONS_MAX):
+            yield ranges, count, group_rows, group_bytes
+            ranges, count, group_rows, group_bytes = [], 0, 0, 0
+        first = ranges.pop()[0] if ranges and ranges[-1][1] == partition else partition
+        ranges.append((first, partition + 1))
+        count, group_rows, group_bytes = count + 1, group_rows + rows, group_bytes + size
+    if ranges:
+        yield ranges, count, group_rows, group_bytes
 
 
 def _stored_parts(
-    output: ShuffleOutput, index: StoredIndex, partitions: Numbers, wanted_rows: range
+    output: ShuffleOutput, index: StoredIndex, partitions: Numbers, wanted: range, size: PartSize
 ) -> Iterator[Part]:
     """Divide the wanted rows of a stored output. Its index tells the exact blocks."""
     table = index.blocks
     collected: list[BlockRows] = []
     blocks: set[int] = set()
     decoded_bytes = position = 0
+
+    def part() -> Part:
+        rows = sum(stop - start for _, start, stop in collected)
+        stored_bytes = sum(map(table.stored_bytes.item, blocks))
+        pieces: list[Piece] = [(output._location.id, [], 0, rows)]
+        return Part([output], pieces, rows, stored_bytes, stored_rows=collected)
+
     for block, start, stop in index.rows_of(partitions):
         shift = start - position  # from a position in the read to a row of the block
         position += stop - start
-        rows = range(max(start, wanted_rows.start + shift), min(stop, wanted_rows.stop + shift))
+        rows = range(max(start, wanted.start + shift), min(stop, wanted.stop + shift))
         if not rows:
             continue
         if block not in blocks:
-            if decoded_bytes >= STORED_PART_BYTES:
-                yield _stored_part(output, table, collected, blocks)
+            if collected and decoded_bytes >= STORED_PART_BYTES >> size.halvings:
+                yield part()
                 collected, blocks, decoded_bytes = [], set(), 0
             # The first header does not count, because a smaller part would need it too.
             header = table.headers.item(block) - 1
@@ -162,97 +243,26 @@ def _stored_parts(
             decoded_bytes += table.size_bytes.item(block)
         collected.append(BlockRows(block, rows.start, rows.stop))
     if collected:
-        yield _stored_part(output, table, collected, blocks)
-
-
-def _stored_part(
-    output: ShuffleOutput, table: Blocks, stored_rows: list[BlockRows], blocks: set[int]
-) -> Part:
-    rows = sum(stop - start for _, start, stop in stored_rows)
-    stored_bytes = sum(map(table.stored_bytes.item, blocks))
-    request = PartRequest(output._location.id, [], 0, rows, stored_bytes)
-    decoded_bytes = sum(map(table.size_bytes.item, blocks))
-    part = Part(output, request, rows, range(rows), is_first=True)
-    part.stored_rows, part.decoded_bytes = stored_rows, decoded_bytes
-    return part
-
-
-def _group_partitions(
-    output: ShuffleOutput, wanted: Numbers | None, target_bytes: int
-) -> Iterator[_PartitionGroup]:
-    group = _PartitionGroup([])
-    for partition, rows, size in _non_empty_partitions(output, wanted):
-        is_full = group.size_bytes + size > target_bytes or group.partitions == PART_PARTITIONS_MAX
-        if is_full and group.ranges:
-            yield group
-            group = _PartitionGroup([])
-        first = partition
-        if group.ranges and group.ranges[-1][1] == partition:  # extend the adjacent range
-            first, _ = group.ranges.pop()
-        group.ranges.append((first, partition + 1))
-        group.partitions += 1
-        group.rows += rows
-        group.size_bytes += size
-    if group.ranges:
-        yield group
-
-
-def _non_empty_partitions(
-    output: ShuffleOutput, wanted: Numbers | None
-) -> Iterable[tuple[int, int, int]]:
-    """Return the number, the row count and the size of each wanted partition that has rows."""
-    if wanted is not None and len(wanted) == 1 and output._selected is None:
-        partition = wanted.item()  # the usual read; arrays would cost ten times as much
-        rows = output._rows.item(partition)
-        return [(partition, rows, output._sizes.item(partition))] if rows else []
-    stats = output._partition_stats(wanted)
-    (non_empty,) = stats[1].nonzero()
-    partitions, row_counts, sizes = (values[non_empty].tolist() for values in stats)
-    return zip(partitions, row_counts, sizes, strict=True)
-
-
-def _split_group(
-    output: ShuffleOutput, group: _PartitionGroup, wanted_rows: range, target_bytes: int
-) -> Iterator[Part]:
-    """Divide the wanted rows of ``group`` evenly into parts of about ``target_bytes``."""
-    location = output._location
-    wanted_bytes = group.size_bytes * len(wanted_rows) // group.rows
-    part_count = max(1, round(wanted_bytes / target_bytes))
-    part_count = min(part_count, len(wanted_rows))
-
-    # A response also contains dictionaries, and rows of other partitions that share its blocks.
-    header_bytes = min(location.header_bytes, target_bytes)
-    shared_bytes = min(len(group.ranges) * location.shared_bytes, target_bytes)
-    bytes_max = min(wanted_bytes // part_count + shared_bytes + header_bytes, location.stored_bytes)
-
-    # A holder sends the slices that begin in the requested rows, so start one block earlier.
-    estimated_block_rows = group.rows * location.largest_bytes // max(1, group.size_bytes)
-    start = max(0, wanted_rows.start - estimated_block_rows)
-    for index in range(part_count):
-        stop = wanted_rows.start + len(wanted_rows) * (index + 1) // part_count
-        request = PartRequest(location.id, group.ranges, start, stop, bytes_max)
-        yield Part(output, request, group.rows, wanted_rows, is_first=index == 0)
-        start = stop
+        yield part()
 
 
 def group_into_requests(parts: Iterable[Part], request_bytes: int) -> list[list[Part]]:
     """Group ``parts`` by holder, into requests of about ``request_bytes`` within the limits."""
     requests: list[list[Part]] = []
-    open_by_holder: dict[str, _OpenRequest] = {}
+    latest: dict[Holder, tuple[list[Part], int, int, int]] = {}
     for part in parts:
-        holder = part.output.node
-        partitions = part.request.partitions
-        request = open_by_holder.get(holder)
+        holder = part.outputs[0]._location.holder
+        request, size, pieces, partitions = latest.get(holder) or ([], 0, 0, 0)
+        size, pieces = size + part.size_bytes, pieces + len(part.pieces)
+        partitions += part.partitions
         if (
-            request is None
-            or request.size_bytes >= request_bytes
-            or len(request.parts) == PARTS_MAX
-            or request.partitions + partitions > PARTITIONS_MAX
+            not request
+            or size > request_bytes
+            or pieces > PIECES_MAX
+            or partitions > PARTITIONS_MAX
         ):
-            request = _OpenRequest([])
-            open_by_holder[holder] = request
-            requests.append(request.parts)
-        request.parts.append(part)
-        request.partitions += partitions
-        request.size_bytes += part.request.bytes_max
+            requests.append(request := [])
+            size, pieces, partitions = part.size_bytes, len(part.pieces), part.partitions
+        request.append(part)
+        latest[holder] = request, size, pieces, partitions
     return requests

@@ -1,6 +1,6 @@
 """``RetainedOutputs``: the implementation of a node's methods for retained output.
 
-The service connects the store, the server and the fetcher to the node's sender and receiver, and
+The service connects the store, the server and the fetcher to the node's port and credentials, and
 runs their background tasks. Work that can block, such as sorting and spilling, runs in threads.
 """
 
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import random
-from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -19,7 +18,6 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData, empty_batch
-from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.net.tasks import leave
@@ -29,9 +27,10 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
-from laminar.shuffle.retained.handle import ShuffleOutput, as_handle_list, check_readable
+from laminar.shuffle.retained.handle import Location, ShuffleOutput, as_handle_list
+from laminar.shuffle.retained.holders import Holders
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import ReadOptions, WriteOptions, check_readable
 from laminar.shuffle.retained.output import Output, run_bytes
 from laminar.shuffle.retained.owners import Owners
 from laminar.shuffle.retained.reader import ShuffleReader
@@ -49,13 +48,9 @@ from laminar.shuffle.stored.client import (
 )
 from laminar.storage.store_paths import StorePath
 from laminar.support.forks import refuse_after_fork
-from laminar.wire.channel_name import BLOCKS_CHANNEL, FETCH_CHANNEL
+from laminar.wire.dialler import Dialler
 
 _log = logging.getLogger(__name__)
-
-CACHED_SCHEMAS_MAX: Final = 4
-"""The size of the cache of concatenators. Inspecting a schema takes longer than a small read, and
-a join alternates between schemas."""
 
 OWNER_CHECKS_PER_GRACE: Final = 4
 OWNER_CHECK_INTERVAL_S_MAX: Final = 5.0
@@ -70,17 +65,16 @@ class RetainedOutputs:
     def __init__(
         self, sender: ShuffleSender, receiver: ShuffleReceiver, rng: random.Random
     ) -> None:
-        self.store = OutputStore(
-            sender.local_id, incarnation=lambda: sender.incarnation, token=rng.randbytes(8)
+        node, config, token = sender.local_id, sender.config, rng.randbytes(8)
+        location = Location(node, 0, token, addr=receiver._advertised_addr, cluster=config.cluster)
+        self.store = OutputStore(lambda: location._replace(incarnation=sender.incarnation))
+        dialler = Dialler(node, sender.incarnation, config, sender._credentials)
+        holders = Holders(config, lambda: dialler, sender._resolve, rng)
+        validates = receiver.config.validates_values
+        self.fetcher = Fetcher(
+            self.store, holders, config, lambda it: validates and it.node != node
         )
-        responses = receiver.channel(BLOCKS_CHANNEL)
-        self.fetcher = Fetcher(self.store, sender, responses, first_number=rng.getrandbits(63))
-        requests = receiver.channel(FETCH_CHANNEL)
-        self._server = BlockServer(self.store, sender, requests)
-        # A holder that cannot reach a reader reports that over the reader's own connection.
-        sender._report_loss = receiver._report_loss
-        self._trusted_node = sender.local_id if receiver.config.validates_values else None
-        self._concatenators: deque[Concatenator] = deque(maxlen=CACHED_SCHEMAS_MAX)
+        self._server = BlockServer(self.store, receiver.acceptor, config)
         self._grace_s = sender.config.effective_owner_grace_s
         self._owners = Owners(sender.local_id, self._grace_s)
         # A separate limiter, because writers may hold all threads of the default limiter.
@@ -89,7 +83,7 @@ class RetainedOutputs:
 
     async def __aenter__(self) -> Self:
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
-        self._tasks.start_soon(self._server.run)
+        self._server.run_in(self._tasks)
         self.fetcher.run_in(self._tasks)
         self._tasks.start_soon(self._expire_owners)
         refuse_after_fork(self.fetcher, "reader")
@@ -97,6 +91,7 @@ class RetainedOutputs:
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         self.fetcher.close()
+        self._server.close()
         self._tasks.cancel_scope.cancel()
         try:
             await leave(self._stack, exc)
@@ -184,7 +179,7 @@ class RetainedOutputs:
 
         async with self.read(ReadOptions.of(source, schema=schema)) as reader:
             # The parts are already determined, so this changes only the report of a loss.
-            reader._read.plan.outputs = all_sources
+            reader._read.outputs = all_sources
             copied_rows = 0
             async for batch in reader:
                 await in_thread(partial(store_batch, batch, copied_rows), None)
@@ -234,13 +229,21 @@ class RetainedOutputs:
         return await in_thread(partial(_readable_handles, self.store.list_outputs(name)), None)
 
     def member_changed(
-        self, member: NodeId, incarnation: int, *, gone: bool, has_left: bool = False
+        self,
+        member: NodeId,
+        incarnation: int,
+        *,
+        gone: bool,
+        has_left: bool = False,
+        is_alive: bool = False,
     ) -> None:
         """Apply a membership change to the reads, and to the outputs that ``member`` owns.
 
         A member that is ``gone`` either ``has_left``, or is taken for dead.
         """
-        self.fetcher.member_changed(member, incarnation, gone=gone, has_left=has_left)
+        self.fetcher.holders.membership.member_changed(
+            member, incarnation, gone=gone, has_left=has_left, is_alive=is_alive
+        )
         has_ended = self._owners.member_changed(member, incarnation, gone=gone, has_left=has_left)
         if has_ended and (outputs := self.store.owned_by(member)):
             self._tasks.start_soon(self._free_orphans, member, outputs, has_left)
@@ -287,7 +290,7 @@ class RetainedOutputs:
         if place is not None:
             await delete_shuffle_until_cancelled(place)
         if name and (others := set(nodes) - {self.store.node}):
-            await drop_remote_shuffle(self.fetcher, name, others)
+            await drop_remote_shuffle(self.fetcher.holders, name, others)
 
     async def drop_output(self, output: ShuffleOutput) -> None:
         """Free one output of this node or of a store; see :meth:`laminar.Node.drop_output`."""
@@ -308,30 +311,13 @@ class RetainedOutputs:
         if stored:
             await until_cancelled(partial(delete_outputs, stored))
         if remote := [output for output in outputs if output.node not in (self.store.node, "")]:
-            await drop_remote_outputs(self.fetcher, remote)
+            await drop_remote_outputs(self.fetcher.holders, remote)
 
     # -- reading ---------------------------------------------------------------------------
 
     def read(self, options: ReadOptions) -> ShuffleReader:
         """Create a reader and start its prefetching; see :meth:`laminar.Node.read_shuffle`."""
-        reader = self.prepare_read(options)
-        reader._start()
-        return reader
-
-    def prepare_read(self, options: ReadOptions) -> ShuffleReader:
-        """Create a reader, in any thread. The caller must start it on the event loop."""
-        concatenator = self._concatenator_for(options.schema)
-        read = self.fetcher.prepare(options.outputs, options.wanted, options.rows)
-        return ShuffleReader(self.fetcher, read, options.schema, concatenator, self._trusted_node)
-
-    def _concatenator_for(self, schema: pa.Schema) -> Concatenator:
-        for concatenator in self._concatenators.copy():  # other threads may change the cache
-            # Metadata may differ, because a concatenator inspects only the types.
-            if concatenator.schema.equals(schema):
-                return concatenator
-        concatenator = Concatenator(schema)
-        self._concatenators.appendleft(concatenator)
-        return concatenator
+        return ShuffleReader(self.fetcher, self.fetcher.open(options))
 
     def statistics(self) -> RetainedStatistics:
         """Return a snapshot of the counters of the store, the server and the fetcher."""

@@ -14,10 +14,10 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from threading import Lock
-from typing import Final, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from laminar.arrow.buffer.blocks import Run
+from laminar.arrow.buffer.blocks import BlockSlice, Run, select
 from laminar.arrow.buffer.partition_buffer import (
     BufferPool,
     MemoryPool,
@@ -31,13 +31,10 @@ from laminar.config.sizes import parse_size
 from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.retained.handle import Location
-from laminar.shuffle.retained.messages import PartRequest, Selection
+from laminar.shuffle.retained.messages import SLICES_MAX, Piece
 from laminar.shuffle.retained.output import Output
 from laminar.shuffle.stored.client import StoreClient, StoreFolder, check_shuffle_name
 from laminar.shuffle.stored.output import StoredOutput
-
-DROPPED: Final = "it was dropped"
-RESTARTED: Final = "{} has restarted"
 
 _Index: TypeAlias = dict[str, dict[bytes, Output]]
 """Maps a shuffle name or an owner to its outputs, by id."""
@@ -52,12 +49,23 @@ class StoreSizes(NamedTuple):
     spilled_bytes: int
 
 
-class OutputStore:
-    """The outputs of ``node``. Their ids start with ``token``: 8 bytes unique to this process."""
+class Selection(NamedTuple):
+    """The first rows of some pieces."""
 
-    def __init__(self, node: NodeId, incarnation: Callable[[], int], token: bytes) -> None:
-        self.node = node
-        self._incarnation = incarnation
+    rows: list[tuple[Output, BlockSlice]]
+    size_bytes: int
+    """The size of their blocks."""
+    rest: list[Piece]
+    lost: dict[bytes, str]
+    """Why outputs cannot be read. The rows end at the first of them."""
+
+
+class OutputStore:
+    """The outputs of this process, whose ``location`` has a token of 8 random bytes as its id."""
+
+    def __init__(self, location: Callable[[], Location]) -> None:
+        self.node, token = location().node, location().id
+        self._location = location
         self._token = token
         self._counter = count(1)
         self._lock = Lock()
@@ -114,7 +122,7 @@ class OutputStore:
         return output
 
     def _location_of(self, output_id: bytes) -> Location:
-        return Location(self.node, self._incarnation(), output_id)
+        return self._location()._replace(id=output_id)
 
     def _indexes_of(self, output: Output) -> Iterator[tuple[_Index, str]]:
         """Yield each index that lists ``output``, with the output's key in that index."""
@@ -122,12 +130,40 @@ class OutputStore:
         if output.owner is not None:
             yield self._by_owner, output.owner
 
-    def select(self, part: PartRequest, known_headers: Container[int] = ()) -> Selection:
-        """Answer ``part`` with its block slices, or report its output as lost. Never blocks."""
-        output = self._outputs.get(part.output)
-        if output is not None and (selection := output.select(part, known_headers)) is not None:
-            return selection
-        return Selection.of_lost_output(self.why_missing(part.output))
+    def select(
+        self, pieces: list[Piece], bytes_max: int, known_headers: Container[int]
+    ) -> Selection:
+        """Select rows of ``pieces`` up to ``bytes_max``, and at least one block. Never blocks.
+
+        The headers whose checksums are among ``known_headers`` take no room.
+        """
+        rows: list[tuple[Output, BlockSlice]] = []
+        lost: dict[bytes, str] = {}
+        counted: set[tuple[int, int]] = set()
+        size = 0
+        for number, (output_id, ranges, start, stop) in enumerate(pieces):
+            output = self._outputs.get(output_id)
+            if output is None or (runs := output.runs(ranges)) is None:
+                lost[output_id] = self.why_missing(output_id)
+                continue
+            if lost or start >= stop:
+                continue
+            for found in select(runs, ranges, start, stop - start, bytes_max):
+                block, header, first_row, stop_row = found
+                own = 0 if (key := block.identity) in counted else block.size_bytes
+                if header and not (header.checksum in known_headers or header.content in counted):
+                    own += header.size_bytes
+                    counted.add(header.content)
+                if rows and ((own and size + own > bytes_max) or len(rows) == SLICES_MAX):
+                    rest = [(output_id, ranges, start, stop), *pieces[number + 1 :]]
+                    return Selection(rows, size, rest, lost)
+                counted.add(key)  # a block is sent once for all its slices
+                rows.append((output, found))
+                size += own
+                start += stop_row - first_row
+            if start < stop:
+                lost[output_id] = "its holder has other rows than its handle states"
+        return Selection(rows, size, [], lost)
 
     def runs_of(self, output_id: bytes) -> list[Run] | None:
         """Return the runs of a finished output, or ``None`` if this node has no such output."""
@@ -139,8 +175,8 @@ class OutputStore:
     def why_missing(self, output_id: bytes) -> str:
         """Explain why this node lacks an output, although a handle names it as the holder."""
         if output_id.startswith(self._token):
-            return DROPPED
-        return RESTARTED.format(self.node)
+            return "it was dropped"
+        return f"{self.node} has restarted"
 
     def list_outputs(self, name: str | None) -> list[Output]:
         """List the outputs of the shuffle ``name``, finished or not; ``None`` lists all."""

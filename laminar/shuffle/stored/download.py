@@ -6,7 +6,7 @@ when it decodes them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -16,10 +16,8 @@ from laminar.arrow.buffer.blocks import ALIGNMENT, Block, BlockSlice
 from laminar.arrow.buffer.decoding import Header
 from laminar.errors import CorruptObjectError, NotFoundError
 from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.shuffle.retained.messages import Selection
-from laminar.shuffle.retained.parts import Part
 from laminar.shuffle.stored.client import StoreClient, StoreFolder, object_name
-from laminar.shuffle.stored.index import Blocks, StoredIndex
+from laminar.shuffle.stored.index import BlockRows, Blocks, StoredIndex
 from laminar.shuffle.stored.upload import NONCE
 from laminar.storage.cloud.request_threads import REQUESTS_AT_ONCE, all_results
 
@@ -36,23 +34,28 @@ class _ByteRange(NamedTuple):
     blocks: list[int]
 
 
-def download(client: StoreClient, part: Part, known_headers: Mapping[int, Header]) -> Selection:
-    """Answer ``part`` as a holder would. Blocks the calling thread.
+def download(
+    client: StoreClient,
+    output: ShuffleOutput,
+    stored_rows: Sequence[BlockRows],
+    known_headers: Mapping[int, Header],
+) -> list[BlockSlice] | str:
+    """Fetch rows of ``output``, or return why it is lost. Blocks the calling thread.
 
     A missing or damaged object makes the output lost. Any other failure raises ``StoreError``,
     because writing the output again would not help.
     """
-    output, index = part.output, part.output._index
+    index = output._index
     if index is None:
         raise ValueError(f"{output} is not in a store")
     table = index.blocks
-    headers = {block: table.headers.item(block) - 1 for block, _, _ in part.stored_rows}
+    headers = {block: table.headers.item(block) - 1 for block, _, _ in stored_rows}
     blocks: dict[int, Block | None] = {-1: None}
     for header in set(headers.values()) - {-1}:
         if known := known_headers.get(table.checksums.item(header)):
             blocks[header] = known.block
     byte_ranges = _byte_ranges(table, {*headers, *headers.values()} - blocks.keys())
-    if not part.stored_rows and index.objects:  # an existence check
+    if not stored_rows and index.objects:  # an existence check
         byte_ranges = [_ByteRange(index.objects - 1, 0, 1, [])]
 
     read = partial(_read_range, client, output, index)
@@ -64,14 +67,13 @@ def download(client: StoreClient, part: Part, known_headers: Mapping[int, Header
         for result in results:
             blocks |= result
     except NotFoundError:
-        return Selection.of_lost_output("it was dropped, or this process sees another store")
+        return "it was dropped, or this process sees another store"
     except CorruptObjectError as error:
-        return Selection.of_lost_output(f"it is damaged: {error}")
-    slices = [
+        return f"it is damaged: {error}"
+    return [
         BlockSlice(blocks[block], blocks[headers[block]], start, stop)  # type: ignore[arg-type]
-        for block, start, stop in part.stored_rows
+        for block, start, stop in stored_rows
     ]
-    return Selection(0, slices, complete=True)
 
 
 def _byte_ranges(table: Blocks, needed: Iterable[int]) -> list[_ByteRange]:

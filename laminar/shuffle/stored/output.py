@@ -91,7 +91,7 @@ class StoredOutput(Output):
         finally:
             spilled.close()
 
-    def runs(self) -> None:
+    def runs(self, ranges: object = None) -> None:
         """Return ``None``, because the rows are not on this node."""
 
     def discard(self) -> None:

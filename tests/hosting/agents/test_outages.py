@@ -29,6 +29,7 @@ from laminar.hosting.supervisor import Exited, Timeouts, supervise
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.testing.simulation import simulate
 from laminar.wire.acceptor import Acceptor
+from laminar.wire.credentials import Credentials
 from laminar.wire.dialler import Dialler
 
 TIMEOUT_S = 30.0
@@ -79,7 +80,9 @@ class World:
             return call()
 
         def dialler(*arguments):
-            return Dialler(*arguments[:-1], network.host("machine"))
+            return Dialler(
+                *arguments[:-1], Credentials(arguments[2], None, network.host("machine"))
+            )
 
         monkeypatch.setattr(secrets, "SystemRandom", partial(random.Random, simulation.seed))
         monkeypatch.setattr(remote, "Acceptor", partial(Acceptor, network=network.host("driver")))

@@ -1,0 +1,193 @@
+"""The state of one read: which parts to request, and which rows to deliver. Pure.
+
+The fetcher sends the parts from ``to_request()``. Their sources resolve them in any order and in
+any thread, and the consumer gets their rows from ``take()``.
+
+Invariant: rows are delivered in the order of the handles, then of the partitions, then of writing.
+A part leaves the read only with all the rows that the handles state.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator
+from copy import copy
+from typing import Final, TypeAlias
+
+import pyarrow as pa
+
+from laminar.errors import LaminarError
+from laminar.shuffle.retained.decoder import DamagedOutputError, RowDecoder, Rows, Undecoded
+from laminar.shuffle.retained.options import ReadOptions
+from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, PartSize, split_into_parts
+
+Post: TypeAlias = Callable[[Callable[[], object]], None]
+"""Has the event loop call a function, from another thread."""
+
+DECODED_BYTES: Final = 1 << 20
+"""A delivery ends once it has so many bytes to decode, which a paused consumer then holds."""
+
+
+class Read:
+    """A read that is about ``prefetch_bytes`` ahead of its consumer. One thread at a time drives it.
+
+    It has ``post`` if that is not the event loop's thread.
+    """
+
+    def __init__(
+        self,
+        options: ReadOptions,
+        decoder: RowDecoder,
+        prefetch_bytes: int,
+        post: Post | None = None,
+    ) -> None:
+        self.outputs = options.outputs
+        self.decoder = decoder
+        self.post = post
+        self.wake: Callable[[], object] = bool
+        """Called in any thread when rows may have arrived, or the read may have failed."""
+        self.reserved_bytes = 0
+        """The size of the parts that are requested and not yet delivered."""
+        self.delivered_bytes = 0
+        """The size of the parts of the last delivery, until their rows are yielded."""
+        self.taken: list[Rows] = []
+        """The last delivery. It stays here until it is decoded, which may be cancelled."""
+        self.batches: deque[pa.RecordBatch] = deque()
+        """Its rows that are decoded and not yet yielded."""
+        self.lost: Losses = {}
+        self.failure: LaminarError | None = None
+        self.parts: deque[Part] = deque()
+        """The parts that are requested and not yet delivered, in the order of delivery."""
+        self._prefetch_bytes = prefetch_bytes
+        self._size = PartSize(prefetch_bytes // PARTS_AHEAD)
+        self.later_parts: Iterator[Part] | None = split_into_parts(
+            options.outputs, options.wanted, options.rows, self._size
+        )
+        """The parts that are not yet planned; ``None`` once their end is known."""
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the read has neither failed nor found a lost output."""
+        return self.failure is None and not self.lost
+
+    def to_request(self, free_bytes: int, budget_bytes: int, *, waits: bool = False) -> list[Part]:
+        """Reserve and return the next parts, while the node has ``free_bytes`` of its budget.
+
+        A consumer that ``waits`` gets a part even beyond the budget, or as many small ones as have
+        its size. That size halves with each half budget of excess.
+        """
+        self._size.halvings = max(0, -(2 * free_bytes // max(1, budget_bytes)))
+        if waits:
+            free_bytes = max(free_bytes, (self._size.usual_bytes >> self._size.halvings) // 2, 1)
+        free_bytes = min(free_bytes, max(1, self._prefetch_bytes) - self.reserved_bytes)
+        parts: list[Part] = []
+        if 2 * free_bytes < self.reserved_bytes:
+            return parts  # wait for more room, so that one request can carry many small parts
+        while free_bytes > 0 and (later_parts := self.later_parts) is not None:
+            if (part := next(later_parts, None)) is None:
+                self.later_parts = None
+            else:
+                free_bytes -= part.size_bytes
+                parts.append(part)
+        self.add(parts)
+        return parts
+
+    def add(self, parts: list[Part]) -> None:
+        """Make ``parts`` the next ones of this read. They may already have their answers."""
+        reference = weakref.ref(self)
+        for part in parts:
+            part.read = reference
+            self.reserved_bytes += part.size_bytes
+            if part.lost or part.error:
+                self.notice(part)
+        self.parts += parts
+
+    def notice(self, part: Part) -> None:
+        """Take note of the answer to ``part``, in any thread."""
+        if part.lost:
+            self.lost = part.lost | self.lost
+        if part.error is not None:
+            self.fail(part.error)
+        self.wake()
+
+    def take(self) -> bool:
+        """Deliver the next rows that have arrived, up to about one part. Return if there are any."""
+        rows: list[Rows] = []
+        parts, delivered_bytes, decoded_bytes = self.parts, 0, 0
+        while parts and delivered_bytes < self._size.usual_bytes and decoded_bytes < DECODED_BYTES:
+            part = parts[0]
+            if (answer := part.answer) is None or part.lost:
+                break
+            while answer and decoded_bytes < DECODED_BYTES:
+                decoded_bytes += _move_first(answer, rows)
+            if answer:
+                break
+            part.answer, part.is_requested = None, False
+            if part.rows:  # the source has stopped at a limit
+                break
+            parts.popleft()
+            self.reserved_bytes -= part.size_bytes
+            delivered_bytes += part.size_bytes
+        self.taken, self.delivered_bytes = rows, delivered_bytes
+        return bool(rows)
+
+    def decode(self) -> tuple[list[pa.RecordBatch], Losses]:
+        """Decode the delivery for :meth:`add_batches`, without changing the read. May block."""
+        try:
+            return self.decoder.batches(self.taken), {}
+        except DamagedOutputError as error:
+            return [], {error.output._location.id: str(error)}
+
+    def add_batches(self, batches: list[pa.RecordBatch], lost: Losses) -> None:
+        """Replace the delivery by the result of :meth:`decode`."""
+        self.taken = []
+        self.batches += batches
+        if lost:
+            self.lost = lost | self.lost
+
+    def next_batch(self) -> pa.RecordBatch | None:
+        """Remove the next decoded batch, if there is one. Raises the read's failure."""
+        batches = self.batches  # first, because a failure replaces them
+        self.raise_if_failed()
+        if not batches:
+            return None
+        if len(batches) == 1:
+            self.delivered_bytes = 0
+        return batches.popleft()
+
+    def fail(self, error: LaminarError) -> None:
+        """End the read, in any thread. The consumer gets the first error at every later call."""
+        if self.failure is None:
+            self.failure = error
+        # Not cleared, because the consumer may be using them.
+        self.parts, self.later_parts, self.taken, self.batches = deque(), None, [], deque()
+        self.wake()
+
+    def raise_if_failed(self) -> None:
+        """Raise a copy of the failure, as a traceback in it would keep the caller's frames."""
+        if self.failure is not None:
+            raise copy(self.failure)
+
+
+def _move_first(answer: list[Rows], rows: list[Rows]) -> int:
+    """Move the first rows of ``answer`` to ``rows``, and return the bytes to decode for them."""
+    first = answer[0]
+    if not isinstance(first, Undecoded):
+        rows += answer  # they come from another node, so all are decoded
+        answer.clear()
+        return 0
+    blocks: dict[tuple[int, int], int] = {}
+    count = size_bytes = 0
+    for block, _, _, _ in first.slices:
+        if block.identity not in blocks:
+            if size_bytes >= DECODED_BYTES:
+                break
+            blocks[block.identity] = block.size_bytes
+            size_bytes += block.size_bytes
+        count += 1
+    rows.append(Undecoded(first.output, first.slices[:count]))
+    del first.slices[:count]
+    if not first.slices:
+        del answer[0]
+    return size_bytes
