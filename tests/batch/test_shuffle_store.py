@@ -80,14 +80,14 @@ def test_an_output_that_is_lost_in_the_store_is_written_again(numbers, tmp_path,
 
 @pytest.mark.parametrize("encryption", [False, True])
 def test_rows_are_encrypted_in_the_store_if_they_are_on_the_wire(encryption, tmp_path, monkeypatch):
-    secret, stored, create = random.Random(0).randbytes(64), [], FolderStore.create
+    secret, stored, write = random.Random(0).randbytes(64), [], FolderStore.write
     pq.write_table(pa.table({"id": [1, 2], "data": [secret, b""]}), tmp_path / "t.parquet")
 
     def record(store, name, data):
         stored.append(b"".join(data))
-        create(store, name, data)
+        write(store, name, data)
 
-    monkeypatch.setattr(FolderStore, "create", record)
+    monkeypatch.setattr(FolderStore, "write", record)
     monkeypatch.setattr("laminar.shuffle.stored.upload.COMPRESSED_BYTES_MAX", 0)
     without_memory(monkeypatch)
     host = ThreadHost(2)

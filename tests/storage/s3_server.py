@@ -19,7 +19,7 @@ class S3Server(ThreadingHTTPServer):
     ``faults`` apply to the next PUT requests: ``throttled``, ``conflict``, or ``unanswered``, which
     stores the object and closes the connection without a response. ``resets`` gives for the next
     requests of any kind whether the connection is reset ``before`` or ``after`` the request is
-    applied, or not at all (None).
+    applied, or not at all (None). Without ``has_conditions``, it refuses conditional writes.
     """
 
     def __init__(self):
@@ -29,6 +29,7 @@ class S3Server(ThreadingHTTPServer):
         self.faults = []
         self.resets = []
         self.signatures = []
+        self.has_conditions = True
         self.lock = threading.Lock()
 
     def __enter__(self):
@@ -73,6 +74,8 @@ class _Handler(BaseHTTPRequestHandler):
                 return self.respond(503)
             if fault == "conflict":
                 return self.respond(409)
+            if "If-None-Match" in self.headers and not server.has_conditions:
+                return self.respond(501)
             if self.headers["If-None-Match"] == "*" and self.name in server.objects:
                 return self.respond(412)
             server.objects[self.name] = content

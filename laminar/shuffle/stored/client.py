@@ -125,9 +125,9 @@ class StoreClient:
         return AESGCM(hmac.digest(self.secret, b"laminar stored output" + output_id, "sha256"))
 
     def write(self, place: StoreFolder, name: str, content: Sequence[Data]) -> None:
-        """Create the object ``name`` with one request."""
+        """Store the object ``name`` with one request. No other write has that name."""
         store, prefix = _open(place)
-        store.create(prefix + name, content)
+        store.write(prefix + name, content)
         self._count(StoreStatistics(write_requests=1, written_bytes=sum(map(len, content))))
 
     def read(self, place: StoreFolder, name: str, start: int, size: int) -> pa.Buffer:

@@ -1,7 +1,4 @@
-"""Objects in a bucket, through the service's SDK, for a forked process that cannot use ``obstore``.
-
-Writes are not conditional, so each name must have one writer.
-"""
+"""Objects in a bucket, through the service's SDK, for a fork that cannot use ``obstore``."""
 
 from __future__ import annotations
 
@@ -20,8 +17,8 @@ class BucketStore:
     def __init__(self, uri: str) -> None:
         self._bucket = open_bucket(uri, known=True)
 
-    def create(self, name: str, data: Data | Sequence[Data]) -> None:
-        """Store ``data`` as ``name``."""
+    def write(self, name: str, data: Data | Sequence[Data]) -> None:
+        """Store ``data`` as ``name``, which must have one writer."""
         self._bucket.write(name, b"".join(parts_of(data)))
 
     def read(self, name: str, start: int, size: int) -> pa.Buffer:

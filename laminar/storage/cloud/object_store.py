@@ -1,6 +1,6 @@
 """An object store in a bucket: S3 or a compatible service, Google Cloud Storage or Azure.
 
-Objects are created with a conditional put (if absent), which the service enforces.
+``create`` uses a conditional put (if absent), which the service enforces.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class ObjectStore:
     """A store in an S3, GCS or Azure bucket.
 
     ``bucket`` is a URL such as ``s3://bucket/folder``, with region and credentials from the
-    environment or the profile, or a store of ``obstore``. The service must support
+    environment or the profile, or a store of ``obstore``. :meth:`create` requires
     conditional writes. Raises :class:`~laminar.errors.ConfigError` for an invalid URL.
     """
 
@@ -64,10 +64,18 @@ class ObjectStore:
         parts = [memoryview(part).cast("B") for part in parts_of(data)]
         self._call("write", check_name(name), partial(self._put_if_absent, name, parts))
 
+    def write(self, name: str, data: Data | Sequence[Data]) -> None:
+        """Like :meth:`create` for a name that has one writer, which needs no condition."""
+        parts = [memoryview(part).cast("B") for part in parts_of(data)]
+        self._call("write", check_name(name), partial(self._put, name, parts, "overwrite"))
+
+    def _put(self, name: str, parts: list[memoryview], mode: str) -> None:
+        # A multipart upload cannot be conditional, and a killed writer would leave its parts.
+        self._api.put(self._bucket, name, parts, mode=mode, use_multipart=False)
+
     def _put_if_absent(self, name: str, parts: list[memoryview]) -> None:
         try:
-            # A multipart upload cannot be conditional.
-            self._api.put(self._bucket, name, parts, mode="create", use_multipart=False)
+            self._put(name, parts, "create")
         except self._exists:  # obstore raises this for both 409 and 412
             try:
                 stored = self.read(name)

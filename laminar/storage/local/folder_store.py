@@ -11,7 +11,7 @@ import errno
 import os
 import secrets
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -58,6 +58,15 @@ class FolderStore:
 
         Raises :class:`~laminar.errors.NotDurableError` if syncing to disk fails.
         """
+        self._store(name, data, _link)
+
+    def write(self, name: str, data: Data | Sequence[Data]) -> None:
+        """Like :meth:`create` for a name that has one writer, which needs no hard link."""
+        self._store(name, data, os.replace)
+
+    def _store(
+        self, name: str, data: Data | Sequence[Data], publish: Callable[[Path, Path], None]
+    ) -> None:
         path = self._path_of(name)
         with failing_as("write", path):
             self._make_folder(path.parent)
@@ -65,7 +74,7 @@ class FolderStore:
             temporary = self._unfinished / secrets.token_hex(8)
             try:
                 _write(temporary, parts_of(data), file_mode_in(self._root))
-                _link(temporary, path)
+                publish(temporary, path)
             except FileExistsError:
                 check_same(str(path), _read(path, 0, None), data)
             finally:

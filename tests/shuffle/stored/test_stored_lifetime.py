@@ -27,12 +27,12 @@ import numpy as np, pyarrow as pa, laminar
 from laminar.shuffle.stored import upload
 
 links = []
-def link(source, target, link=os.link):
+def replace(source, target, replace=os.replace):
     if links:
         os.kill(os.getpid(), signal.SIGKILL)
-    links.append(link(source, target))
+    links.append(replace(source, target))
 
-os.link = link
+os.replace = replace
 upload.UPLOADS_MAX = 1
 rows = pa.table({"id": np.random.default_rng(0).integers(1 << 63, size=3 << 20)})
 laminar.write_shuffle("orders", rows, by="id", store=sys.argv[1])
