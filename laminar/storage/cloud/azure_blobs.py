@@ -19,8 +19,6 @@ T = TypeVar("T")
 
 API_VERSION: Final = "2021-08-06"
 BLOCK_BYTES: Final = 32 << 20
-UPLOAD_TIMEOUT_S: Final = 300
-"""The wait for a response includes the time to send the block."""
 
 _STATUS: Final = re.compile(r"status code: (\d{3}[\w ]*)|\(code: (\d{3})\)")
 _CODE: Final = re.compile(r"<Code>(\w+)</Code>")
@@ -74,7 +72,7 @@ class Container:
 
     def put(self, key: str, file: Path) -> None:
         """Create or replace a blob, which appears whole or not at all."""
-        store = self._store(read_timeout_s=UPLOAD_TIMEOUT_S)
+        store = self._store(min(file.stat().st_size, BLOCK_BYTES))
         store.put(key, file, chunk_size=BLOCK_BYTES, max_concurrency=1)
 
     def delete(self, keys: str | list[str]) -> None:
@@ -125,8 +123,8 @@ class Container:
 
         return [_file(blob) for blob in blobs if blob["size"] or not is_placeholder(blob["path"])]
 
-    def _store(self, **timeout: int) -> Any:
-        options = client_options(self.config["endpoint"], **timeout)
+    def _store(self, sent_bytes: int = 0) -> Any:
+        options = client_options(self.config["endpoint"], sent_bytes)
         return client(f"az://{self.name}", self.config, options)
 
 

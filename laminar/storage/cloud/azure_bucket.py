@@ -24,6 +24,7 @@ from laminar.errors import NotFoundError, StoreError
 from laminar.storage.cloud.azure_account import AzurePlace, azure_place
 from laminar.storage.cloud.bucket import Upload
 from laminar.storage.cloud.failures import AZURE_REMEDY, Failure, by_response
+from laminar.storage.cloud.obstore_clients import response_wait_s
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached, with_retries
 
@@ -74,7 +75,7 @@ class AzureBucket:
 
     def write(self, name: str, data: bytes) -> None:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.write`."""
-        self._call(partial(self._blob(name).upload_blob, data, overwrite=True), name)
+        self._upload(partial(self._blob(name).upload_blob, overwrite=True), name, data)
 
     def delete(self, names: Iterable[str]) -> None:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.delete`."""
@@ -87,7 +88,7 @@ class AzureBucket:
     def send(self, upload: Upload, number: int, data: IO[bytes]) -> str:
         """See :meth:`laminar.storage.cloud.bucket.Bucket.send`."""
         block = f"{number:05}"
-        self._call(partial(self._blob(upload.name).stage_block, block, data.read()), upload.name)
+        self._upload(partial(self._blob(upload.name).stage_block, block), upload.name, data.read())
         return block
 
     def complete(self, upload: Upload, parts: Sequence[str]) -> None:
@@ -135,6 +136,10 @@ class AzureBucket:
 
     def _blob(self, name: str) -> Any:
         return self._container.get_blob_client(self._prefix + name)
+
+    def _upload(self, request: Callable[..., object], name: str, data: bytes) -> None:
+        """The SDK sends a body in one piece, within the timeout for connecting."""
+        self._call(partial(request, data, connection_timeout=response_wait_s(len(data))), name)
 
     def _call(self, request: Callable[[], T], name: str | None = None) -> T:
         try:

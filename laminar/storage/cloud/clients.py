@@ -36,6 +36,7 @@ from laminar.storage.cloud.obstore_clients import (
     NO_RETRIES,
     claim_obstore,
     serves_azure,
+    timeouts,
 )
 from laminar.storage.cloud.tokens import (
     azure_token,
@@ -57,6 +58,13 @@ _S3_VARIABLE: Final = "AWS_ENDPOINT_URL_S3"
 
 _TIMEOUTS_S: Final[dict[str, Any]] = {"connect_timeout": 5, "request_timeout": 30}
 """By default, a response that pauses for three seconds counts as lost."""
+
+_CLIENT_VARIABLES: Final = (
+    *("allow_http", "allow_invalid_certificates", "http1_only", "http2_only", "user_agent"),
+    *("proxy_url", "proxy_ca_certificate", "proxy_excludes", "randomize_addresses"),
+    *("connect_timeout", "read_timeout", "timeout", "pool_idle_timeout", "pool_max_idle_per_host"),
+)
+"""``obstore`` ignores variables such as ``AWS_PROXY_URL`` once it is given any client option."""
 
 _KNOWN_OPTIONS: Final = {"endpoint_override", "scheme", "region"}
 
@@ -203,9 +211,12 @@ def open_obstore(uri: str) -> Any:
     # A copy of the store on another machine must find the credentials of that machine.
     settings.pop("google_application_credentials", None)
     is_temporary = bool(_temporary_credentials(uri))
+    service = "AZURE" if is_azure(uri) else "GOOGLE" if _is_gcs(uri) else "AWS"
+    variables = {name: os.environ.get(f"{service}_{name.upper()}") for name in _CLIENT_VARIABLES}
+    given = {name: value for name, value in variables.items() if value}
     options: dict[str, Any] = {
         "config": settings or None,
-        "client_options": {"allow_http": True} if http else None,
+        "client_options": timeouts() | given | ({"allow_http": "true"} if http else {}),
         "retry_config": NO_RETRIES if uri.lower().startswith(BUCKET_SCHEMES) else None,
         "credential_provider": provide_aws_credentials if is_temporary else token_provider(uri),
     }

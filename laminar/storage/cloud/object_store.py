@@ -14,8 +14,9 @@ from uuid import uuid4
 import pyarrow as pa
 
 from laminar.errors import ConfigError, CorruptObjectError, NotFoundError, StoreError
-from laminar.storage.cloud.clients import open_obstore, token_provider
+from laminar.storage.cloud.clients import BUCKET_SCHEMES, open_obstore, token_provider
 from laminar.storage.cloud.failures import Failure, by_words, is_beyond_end, with_remedy
+from laminar.storage.cloud.obstore_clients import for_upload, response_wait_s
 from laminar.storage.cloud.request_threads import all_results
 from laminar.storage.cloud.retries import mark_reached, with_retries
 from laminar.storage.store import Data, check_name, check_same, parts_of
@@ -55,6 +56,8 @@ class ObjectStore:
                     f"{self._display_name} is not a valid store: {_first_line(error)}"
                 ) from None  # its other lines list the parts of the URI, with the password
         self._bucket: Any = bucket
+        self._uploaders: dict[float, Any] = {response_wait_s(0): bucket}
+        """The clients, by how long they wait for a response."""
 
     def __str__(self) -> str:
         return self._display_name
@@ -71,7 +74,16 @@ class ObjectStore:
 
     def _put(self, name: str, parts: list[memoryview], mode: str) -> None:
         # A multipart upload cannot be conditional, and a killed writer would leave its parts.
-        self._api.put(self._bucket, name, parts, mode=mode, use_multipart=False)
+        uploader = self._uploader(sum(map(len, parts)))
+        self._api.put(uploader, name, parts, mode=mode, use_multipart=False)
+
+    def _uploader(self, size: int) -> Any:
+        if not self._uri.lower().startswith(BUCKET_SCHEMES):  # it has the caller's timeouts
+            return self._bucket
+        wait_s = response_wait_s(size)
+        if wait_s not in self._uploaders:
+            self._uploaders[wait_s] = for_upload(self._bucket, size)
+        return self._uploaders[wait_s]
 
     def _put_if_absent(self, name: str, parts: list[memoryview]) -> None:
         try:

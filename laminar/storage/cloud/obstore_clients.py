@@ -22,6 +22,10 @@ from laminar.support.forks import is_fork
 CLIENTS_MAX: Final = 32
 NO_RETRIES: Final[Any] = {"max_retries": 0}
 
+SILENCE_S: Final = 30.0
+SENT_BYTES_MIN: Final = 1 << 20
+"""An upload must send this much in each :data:`SILENCE_S`, on average."""
+
 ODD_KEY: Final = re.compile(r"(^|/)\.{0,2}(/|$)|[\x00-\x1f\x7f]")
 """``obstore`` refuses or changes such a key."""
 
@@ -88,10 +92,35 @@ def azure_config(place: AzurePlace) -> dict[str, str]:
     return address | identity | {"use_emulator": "false", "skip_signature": "false"}
 
 
-def client_options(endpoint: str, read_timeout_s: int = 30) -> Any:
+def response_wait_s(sent_bytes: int) -> float:
+    """How long a request may take until its response starts, which includes sending it.
+
+    The steps are powers of two, because ``obstore`` needs a client for each timeout.
+    """
+    return SILENCE_S * (1 << (sent_bytes // SENT_BYTES_MIN).bit_length())
+
+
+def timeouts(sent_bytes: int = 0) -> dict[str, str]:
+    """Each part of a response restarts ``read_timeout``, but no part of a request does."""
+    wait_s = response_wait_s(sent_bytes)
+    return {"connect_timeout": "5s", "read_timeout": f"{wait_s}s", "timeout": f"{wait_s + 3600}s"}
+
+
+def for_upload(store: Any, sent_bytes: int) -> Any:
+    """A copy of a bucket's ``store`` that has the time to send so much in one request."""
+    return type(store)(
+        prefix=store.prefix,
+        config=store.config,
+        client_options=store.client_options | timeouts(sent_bytes),
+        retry_config=store.retry_config,
+        credential_provider=store.credential_provider,
+    )
+
+
+def client_options(endpoint: str, sent_bytes: int = 0) -> Any:
     """Only an ``https:`` endpoint goes through a proxy. Pass none for S3, where Arrow uses none."""
-    timeouts = {"connect_timeout": "5s", "read_timeout": f"{read_timeout_s}s", "timeout": "1h"}
-    return {"allow_http": True, **timeouts, **({} if endpoint.startswith("https:") else _DIRECT)}
+    route = {} if endpoint.startswith("https:") else _DIRECT
+    return {"allow_http": True, **timeouts(sent_bytes), **route}
 
 
 def client(

@@ -254,7 +254,7 @@ class _LargeReads:
 
 def _config(timeout_s: int) -> Config:
     return Config(
-        connect_timeout=min(timeout_s, 10),
+        connect_timeout=timeout_s,  # it also limits the sending of each piece of a body
         read_timeout=timeout_s,
         retries={"mode": "standard", "total_max_attempts": 1},
         max_pool_connections=CONNECTIONS,
