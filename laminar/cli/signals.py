@@ -9,11 +9,10 @@ from typing import Final
 
 import anyio
 
+from laminar.support.termination import REPEAT_S
+
 EXIT_SIGNAL: Final = 128
 """A command stopped by a signal exits with this plus the signal number."""
-
-REPEAT_S: Final = 0.25
-"""Signals this soon after the first are duplicates: `timeout` and supervisors send two."""
 
 STOPPING: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 

@@ -11,7 +11,7 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar, Unpack, overload
 
@@ -42,6 +42,7 @@ from laminar.hosting.local import LocalHost
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
+from laminar.support.termination import unwinding_on_sigterm
 from laminar.support.threads import Caller
 
 if TYPE_CHECKING:
@@ -95,6 +96,7 @@ class Context(FunctionMethods):
         read_options = option_group(ReadOptions, options)
         state = ContextState(worker_options, read_options, is_persistent=self._is_persistent)
         self._state = state
+        self._has_shuffle_store = worker_options.process.shuffle_store is not None
         self._pid = os.getpid()
         self._call_lock = threading.Lock()
         self._is_closing = False
@@ -341,7 +343,9 @@ class Context(FunctionMethods):
         caller = Caller()
         try:
             self._callers.append(caller)
-            return caller.wait_for(partial(self._call_exclusively, work, caller, publishes))
+            # Nothing else would delete stored output. A later job deletes temporary folders.
+            with unwinding_on_sigterm() if self._has_shuffle_store else nullcontext():
+                return caller.wait_for(partial(self._call_exclusively, work, caller, publishes))
         finally:
             if caller in self._callers:
                 self._callers.remove(caller)
