@@ -1,7 +1,7 @@
 """The memory budget of a SQL worker, and the sizes of tasks and batches that follow from it.
 
 Half of the limit is DataFusion's pool, a quarter buffers shuffled rows, and the remainder is for
-batches in flight.
+the tasks' inputs and batches in flight.
 """
 
 from __future__ import annotations
@@ -69,9 +69,14 @@ class Memory:
         return self.engine_bytes // 2
 
     @property
+    def held_bytes(self) -> int:
+        """The largest input that a task keeps in memory, instead of writing it to files."""
+        return self.engine_bytes // 8 // self.threads
+
+    @property
     def task_bytes(self) -> int:
         """The input size up to which small partitions are combined into one task."""
-        return min(64 * MIB, self.engine_bytes // 8 // self.threads)
+        return min(64 * MIB, self.held_bytes)
 
     @property
     def sort_task_bytes(self) -> int:

@@ -1,5 +1,6 @@
 import pytest
 
+from laminar.query.tasks import held_inputs
 from tests.query.generated.tables import write_tables
 from tests.query.workers import without_memory
 
@@ -8,6 +9,8 @@ from tests.query.workers import without_memory
 def spilling(request, monkeypatch):
     if request.param:
         without_memory(monkeypatch)
+    else:
+        monkeypatch.setattr(held_inputs, "BATCH_BYTES_MIN", 0)
     return request.param
 
 

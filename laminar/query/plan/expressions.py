@@ -250,6 +250,13 @@ def cast(value: Expression, arrow_type: Message) -> Expression:
     return Message.of((Node.CAST, message)).encode()
 
 
+def call(name: str, arrow_type: Message, *arguments: Expression) -> Expression:
+    """Build a call of a function in the session, whose result has a serialized type."""
+    result = (ScalarUdf.RETURN_TYPE, arrow_type), (ScalarUdf.NULLABLE, True)
+    message = Message.of((ScalarUdf.NAME, name), *result).replace(ScalarUdf.ARGS, *arguments)
+    return Message.of((Node.FUNCTION, message)).encode()
+
+
 def boolean(value: bool) -> Expression:
     """Build the literal ``TRUE`` or ``FALSE``."""
     return Message.of((Node.LITERAL, Message.of((ScalarValue.BOOL_VALUE, value)))).encode()

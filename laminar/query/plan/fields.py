@@ -423,6 +423,7 @@ class ScalarUdf:
     ARGS = 2
     FUN_DEFINITION = 3
     RETURN_TYPE = 4
+    NULLABLE = 5
 
 
 class SortExpr:

@@ -38,6 +38,7 @@ from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.plan.plain_text import with_plain_text
 from laminar.query.tasks.groups import Group, Grouping, OutputSizes, partitioned_reads
+from laminar.query.tasks.held_inputs import held_files
 from laminar.query.tasks.slicing import Slice, slice_plan
 from laminar.query.tasks.table_scans import BoundScan, TableScan
 from laminar.query.worker.feeds import Feed, Fetch, VerifyKeys
@@ -132,8 +133,13 @@ class TaskBuilder:
             slices = slice_plan(bound, runs) if plan_count > 1 else [Slice(bound, 0)]
             for run, plan_slice in zip(runs, slices, strict=True):
                 run_partitions = partitions[run.start : run.stop]
-                tasks += self._make_tasks(len(plans), plan_slice.first_partition, run_partitions)
-                plans.append(BoundPlan(plan_slice.plan, broadcasts, broadcast_bytes))
+                first = plan_slice.first_partition
+                run_tasks = list(self._make_tasks(len(plans), first, run_partitions))
+                held = held_files(
+                    plan_slice.plan, run_tasks, self.outputs, self.memory, self.query.batch_rows
+                )
+                plans.append(BoundPlan(plan_slice.plan, broadcasts, broadcast_bytes, held))
+                tasks += run_tasks
         if not tasks:
             tasks.append(Task(0, None, (), 0))  # a stage without rows still has one task
         return plans, tasks

@@ -3,8 +3,9 @@
 DataFusion's Python API can stream rows into a serialized plan only from files. So the driver names
 files in the plan, and gives each task the feeds that create them:
 
-- ``Fetch`` writes the shuffled rows of an earlier stage as an Arrow file.
-- ``Convert`` does the same for an input that Laminar's own readers decode, such as CSV.
+- ``Fetch`` writes the shuffled rows of an earlier stage as an Arrow file or, if the task may keep
+  them in memory, only their tickets (``handover``).
+- ``Convert`` writes an Arrow file for an input that Laminar's own readers decode, such as CSV.
 - ``Link`` links to a local Parquet file, and ``downloads.Download`` copies a remote one.
 - ``VerifyKeys`` creates no file, but checks an input whose shuffle is omitted.
 """
@@ -43,6 +44,7 @@ from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.store import write_arrow
 from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
+from laminar.query.worker import handover
 from laminar.query.worker.output_steps import filled
 from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
@@ -96,6 +98,8 @@ class Workspace(NamedTuple):
     cleanup: ExitStack
     """Deletes the files when the task ends or, for broadcasts, when the plan is closed."""
     widths: RowWidths
+    held: frozenset[str]
+    """The names of the inputs that stay in memory."""
 
     def new_file(self, name: str) -> Path:
         """Return the path for a file that the plan names, and schedule its deletion."""
@@ -139,7 +143,7 @@ class Piece(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """A feed that fetches rows of an earlier stage into the Arrow file ``name``."""
+    """A feed that fetches rows of an earlier stage for the plan's scan of the file ``name``."""
 
     name: str
     source: Input
@@ -190,11 +194,18 @@ class Fetch:
         if self.batch_bytes:
             batches = workspace.widths.observe(self._resized(batches))
         rows_max = self.batch_rows if self.batch_bytes else 1
-        # The views of a slice would refer to the text of the whole batch.
-        has_views = any(any_type(kind, is_view) for kind in self.schema.types)
-        parts = (part for batch in batches for part in _cut(batch, rows_max, copies=has_views))
-        path = workspace.widths.fetched[self.name] = workspace.new_file(self.name)
-        write_arrow(path, self.schema, (with_types(part, self.schema) for part in parts))
+        is_held = self.name in workspace.held
+        # A slice would keep the whole batch in memory, and its views would refer to all the text.
+        copies = is_held or any(any_type(kind, is_view) for kind in self.schema.types)
+        parts = (part for batch in batches for part in _cut(batch, rows_max, copies=copies))
+        parts = (with_types(part, self.schema) for part in parts)
+        path = workspace.new_file(self.name)
+        if is_held:
+            held = handover.hold(path, parts, workspace.cleanup)
+            workspace.widths.fetched[self.name] = pa.Table.from_batches(held, self.schema)
+        else:
+            write_arrow(path, self.schema, parts)
+            workspace.widths.fetched[self.name] = path
 
     def _resized(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Concatenate small batches, and split those that are much larger than ``batch_bytes``.

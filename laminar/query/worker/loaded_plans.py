@@ -15,6 +15,8 @@ from pathlib import Path
 from threading import Condition, Lock
 from typing import Any, NamedTuple
 
+import pyarrow as pa
+
 from laminar.query.engine import CANCELLATION_POLL_S
 
 
@@ -38,7 +40,7 @@ class LoadedPlan:
     plan: Any = None
     batch_rows: int = 0
     """The batch size that suits the rows of the plan's broadcasts."""
-    broadcasts: dict[str, Path] = field(default_factory=dict)
+    broadcasts: dict[str, Path | pa.Table] = field(default_factory=dict)
     """The files of the plan's broadcasts, by their names in the plan."""
     repeated_scans: set[str] | None = None
     """The scanned columns in which tasks look for wide values, once that is known."""

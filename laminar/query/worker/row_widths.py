@@ -37,8 +37,8 @@ _SAMPLED_KEYS: Final = 16_384
 class RowWidths:
     """The sizes of the rows of some input files. Narrow rows may be omitted."""
 
-    fetched: dict[str, Path] = field(default_factory=dict)
-    """The files with rows of earlier stages, by their names in the plan."""
+    fetched: dict[str, Path | pa.Table] = field(default_factory=dict)
+    """The rows of earlier stages, or the files with them, by their names in the plan."""
     measures_values: bool = True
     """Whether the plan can repeat a value. Otherwise only the sizes of whole rows matter."""
     unread: list[tuple[Path, range | None, tuple[str, ...]]] = field(default_factory=list)
@@ -115,11 +115,13 @@ class RowWidths:
         if len(names) != 1:
             return True
         [name] = names
-        with pa.memory_map(str(self.fetched[name])) as file:
-            table = pa.ipc.open_file(file).read_all()
-            keys = filter(None, map(as_column, properties.join_keys(join, side)))
-            are_frequent = (_has_frequent_value(table.column(key.position)) for key in keys)
-            return len(table) > BATCH_EXCESS_MAX and all(are_frequent)
+        table = self.fetched[name]
+        if isinstance(table, Path):
+            with pa.memory_map(str(table)) as file:  # the table keeps the mapping
+                table = pa.ipc.open_file(file).read_all()
+        keys = filter(None, map(as_column, properties.join_keys(join, side)))
+        are_frequent = (_has_frequent_value(table.column(key.position)) for key in keys)
+        return len(table) > BATCH_EXCESS_MAX and all(are_frequent)
 
 
 def _has_frequent_value(values: Any) -> bool:

@@ -33,6 +33,7 @@ from laminar.query.plan.operators import Operator, Plan, Read
 from laminar.query.plan.repeats import may_repeat
 from laminar.query.script import Session
 from laminar.query.user_functions import PackedFunction, function_for
+from laminar.query.worker import handover
 from laminar.query.worker.downloads import Download
 from laminar.query.worker.emission import Emission, write_result, write_shuffle_output
 from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Workspace
@@ -56,6 +57,8 @@ class BoundPlan(NamedTuple):
     shared: tuple[Feed, ...]
     """The inputs that all tasks of the plan need, which are its broadcasts."""
     broadcast_bytes: int
+    held: frozenset[str] = frozenset()
+    """The files whose rows stay in memory: see ``handover``."""
 
 
 class Task(NamedTuple):
@@ -174,13 +177,15 @@ class StageWork:
 
         def prepare(feeds: tuple[Feed, ...], owner: ExitStack) -> RowWidths:
             widths = RowWidths(dict(loaded.broadcasts), may_repeat(bound.plan))
-            workspace = Workspace(attempt, engine, state.links, loaded.prefix, owner, widths)
+            workspace = Workspace(
+                attempt, engine, state.links, loaded.prefix, owner, widths, bound.held
+            )
             for feed in feeds:
                 with in_phase("fetching" if isinstance(feed, Fetch) else "reading"):
                     feed.prepare(workspace)
             return widths
 
-        load = partial(self._load, bound.plan, engine, loaded.prefix)
+        load = partial(self._load, bound, engine, loaded.prefix)
         with in_phase("fetching" if bound.shared else "computing"), loaded.lock:
             if loaded.plan is None:
                 widths = prepare(bound.shared, loaded.cleanup)
@@ -201,11 +206,13 @@ class StageWork:
         cleanup.callback(self._record_metrics, loaded, attempt, spills)
         return engine.execute(loaded.plan, partition, batch_rows)
 
-    def _load(self, plan: Plan, engine: Engine, prefix: str, batch_rows: int) -> Any:
+    def _load(self, bound: BoundPlan, engine: Engine, prefix: str, batch_rows: int) -> Any:
+        plan = bound.plan
         if batch_rows < self.planned_batch_rows or self.row_bytes >= WIDE_ROW_BYTES:
             plan = with_views(plan, engine)
         plan = building.with_batch_rows(plan, self.planned_batch_rows, batch_rows)
-        return engine.load(_encode_plan(plan, engine, prefix))
+        with ExitStack() as cleanup:
+            return engine.load(_encode_plan(plan, engine, prefix, bound.held, cleanup))
 
     def _record_metrics(self, loaded: LoadedPlan, attempt: Attempt, spills: list[int]) -> None:
         """Charge an attempt with the spills and scan time of its plan since the last call."""
@@ -284,12 +291,16 @@ def _fetches(feeds: tuple[Feed, ...]) -> list[Fetch]:
     return [feed for feed in feeds if isinstance(feed, Fetch)]
 
 
-def _encode_plan(plan: Plan, engine: Engine, prefix: str) -> bytes:
+def _encode_plan(
+    plan: Plan, engine: Engine, prefix: str, held: frozenset[str], cleanup: ExitStack
+) -> bytes:
     """Serialize a plan so that it scans the files that its feeds write under ``prefix``."""
 
     def with_paths(node: Plan) -> Operator:
         if isinstance(node, Read):
             paths = [prefix + name for name in node.files]
+            if held.intersection(node.files):
+                return handover.scan(engine, node.schema, paths, cleanup)
             return scans.arrow_scan(engine.encoded_schema(node.schema), paths)
         if not isinstance(node, Operator):
             raise TypeError("a stage cannot contain an exchange")
