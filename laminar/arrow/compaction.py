@@ -141,6 +141,8 @@ def may_need_trimming(kind: pa.DataType) -> bool:
     """Whether slices of ``kind`` with rows may be written with more than those rows."""
     if isinstance(kind, pa.BaseExtensionType):
         return may_need_trimming(kind.storage_type)
+    if pat.is_fixed_size_list(kind) and pat.is_primitive(kind.field(0).type):
+        return False  # vectors are common, and looking into each slice costs more than encoding it
     return is_view(kind) or (kind.num_fields > 0 and not pat.is_dictionary(kind))
 
 

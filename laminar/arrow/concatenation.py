@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Set
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.types as pat
@@ -16,11 +16,33 @@ from laminar.arrow.pruning import pruned
 from laminar.arrow.unifying import concat
 from laminar.arrow.views import with_views, without_views
 from laminar.partition.gather import is_view, unused_view_bytes
+from laminar.support.schema_cache import once_per_schema
 
 UNIFIED_BYTES_MAX: Final = 16 << 20
 """Dictionaries that are larger together are not unified."""
 
 _TEXT_IDS: Final = (pa.string().id, pa.large_string().id)
+
+
+class _Facts(NamedTuple):
+    grain_bytes: int
+    untrimmed: tuple[int, ...]
+    views: tuple[int, ...]
+    unifies: bool
+    concat_copies: bool
+
+
+@once_per_schema
+def _inspect(schema: pa.Schema) -> _Facts:
+    """Each write inspects its schema twice, which would cost as much as sorting a MiB."""
+    kinds = schema.types
+    return _Facts(
+        2048 + 8 * size_of(empty_batch(schema)),
+        tuple(n for n in columns_to_trim(schema) if not is_view(kinds[n])),
+        tuple(n for n, kind in enumerate(kinds) if is_view(kind)),
+        all(_may_be_unified(kinds[n]) for n in encoded_columns(schema)),
+        bool(kinds) and all(map(_is_copied_by_concat, kinds)),
+    )
 
 
 class Concatenator:
@@ -30,15 +52,12 @@ class Concatenator:
         self.schema = schema
         self.pruned_columns: list[int] = []
         """The columns whose large dictionaries lose the values that a batch does not use."""
-        self.grain_bytes = 2048 + 8 * size_of(empty_batch(schema))
+        facts = _inspect(schema)
+        self.grain_bytes = facts.grain_bytes
         """The size below which a batch costs more in metadata and calls than in its rows."""
-        kinds = schema.types
         self.encoded_columns = encoded_columns(schema)
-        self._untrimmed = [n for n in columns_to_trim(schema) if not is_view(kinds[n])]
-        self._views = [n for n, kind in enumerate(kinds) if is_view(kind)]
-        self._unifies = all(_may_be_unified(kinds[n]) for n in self.encoded_columns)
+        self._untrimmed, self._views, self._unifies, self._concat_copies = facts[1:]
         self._unified_bytes_max = min(unified_bytes_max, UNIFIED_BYTES_MAX)
-        self._concat_copies = bool(kinds) and all(map(_is_copied_by_concat, kinds))
 
     @property
     def has_dictionaries(self) -> bool:
@@ -71,13 +90,10 @@ class Concatenator:
         """The number of view columns that :meth:`for_sorting` has converted in ``batch``."""
         return sum(not is_view(batch.column(number).type) for number in self._views)
 
-    @property
-    def has_flat_rows(self) -> bool:
-        """Whether there are columns, and their rows can be measured and encoded by themselves."""
-        return bool(len(self.schema)) and not (self.encoded_columns or self._untrimmed)
-
     def trim(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """``batch`` in a form that is serialized with only its own rows."""
+        if not (self._views or self._untrimmed):
+            return batch
         return trim(with_views(batch, self.schema, self._views), self._untrimmed)
 
     def prune(self, batch: pa.RecordBatch) -> pa.RecordBatch:

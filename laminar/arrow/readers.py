@@ -24,6 +24,8 @@ from laminar.support.interrupts import WAIT_S
 _IPC_MARKER_BYTES: Final = 4
 """The size of the continuation marker, which is the first read of an IPC message."""
 
+_READ_OPTIONS: Final = pa.ipc.IpcReadOptions()
+
 
 def shared_reader(schema: pa.Schema, batches: Iterator[pa.RecordBatch]) -> pa.RecordBatchReader:
     """A reader of ``batches`` that threads may share, and that repeats an error at each call."""
@@ -122,7 +124,7 @@ class RepeatableReader(pa.ipc.RecordBatchStreamReader):
     ) -> None:
         self._cursor = _Cursor(schema, batches, refusal)
         stream: Any = _IpcStream(self._cursor)
-        super().__init__(stream)
+        self._open(pa.PythonFile(stream, "r"), options=_READ_OPTIONS)  # __init__ takes twice as long
 
     @property
     def schema(self) -> pa.Schema:

@@ -118,7 +118,7 @@ class _Scans:
         try:
             read = self._next_read()
             while self._take(read):
-                read.add_batches(*read.decode())
+                read.add_batches(*read.decoder.batches(read.taken))
                 while read.batches:
                     self._check_open()
                     # A variable would keep the batch after close().

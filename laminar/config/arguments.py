@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import is_dataclass
 from functools import cache, wraps
 from inspect import Parameter
+from operator import is_
 from pathlib import PurePath
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -30,6 +31,9 @@ from laminar.support.numpy_scalars import python_value
 from laminar.support.redaction import redacted_repr
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+_CONTAINERS: Final = frozenset({dict, list, tuple, set})
+_ACCEPTED_MAX: Final = 64
 
 _KIND_NAMES: Final[dict[object, str]] = {
     bool: "True or False",
@@ -57,9 +61,21 @@ def checks_arguments(**remedies: str) -> Callable[[F], F]:
             function.__init__ = decorate(function.__init__)  # type: ignore[misc]
             return redacted_repr(function) if is_dataclass(function) else function
 
+        accepted: set[object] = set()
+        """The types of calls that needed no change. A check costs as much as a small read."""
+
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
+            values = (*args, *kwargs.values())
+            items = [frozenset(map(type, value)) for value in values if type(value) in _CONTAINERS]
+            types = (*kwargs, *map(type, values), *items)
+            if types in accepted:
+                return function(*args, **kwargs)
             positional, keywords = _checked_call(function, args, kwargs, remedies)
+            is_flat = dict not in types and all(each.isdisjoint(_CONTAINERS) for each in items)
+            is_unchanged = all(map(is_, values, (*positional, *keywords.values())))
+            if is_flat and is_unchanged and len(accepted) < _ACCEPTED_MAX:
+                accepted.add(types)
             return function(*positional, **keywords)
 
         @wraps(function)
@@ -178,7 +194,7 @@ def _fits(value: Any, hint: Any) -> bool:
         if not _is_of_kind(value, kind):
             continue
         # Other iterables may be consumed by a look at their items.
-        if item_hint is object or type(value) not in (dict, list, tuple, set):
+        if item_hint is object or type(value) not in _CONTAINERS:
             return True
         # One item of each type is enough, and a list may have a number for each row.
         items: Any = value if kind is Mapping else {type(item): item for item in value}

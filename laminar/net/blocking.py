@@ -15,29 +15,30 @@ from laminar.net.tls import TlsStream
 
 
 def run_blocking(
-    stream: ByteStream, function: Callable[[], Coroutine[Any, Any, None]], timeout_s: float
+    stream: ByteStream, function: Callable[[], Coroutine[Any, Any, None]], timeout_s: float, *, fills: bool = False
 ) -> bool:
     """Run ``function``, which awaits only ``stream``; return whether it ends within ``timeout_s``.
 
     The stream must be TCP, have completed any TLS handshake, and have no other user. After a
     timeout, it is as if the function were cancelled: a receive can be repeated, but a send cannot.
+    ``fills`` promises that all bytes that it tries to receive will arrive.
     """
     tcp = _tcp_of(stream)
     try:
-        tcp.thread_deadline = time.monotonic() + timeout_s
+        tcp.block(time.monotonic() + timeout_s, fills=fills and tcp is stream)
         function().send(None)
     except StopIteration:
         return True
     except DeadlineError:
         return False
     finally:
-        tcp.thread_deadline = None
+        tcp.block(None)
     raise RuntimeError("a blocking call has waited for an event loop")
 
 
 def close_blocking(stream: ByteStream) -> None:
     """Close a stream for which no task waits, in any thread."""
-    _tcp_of(stream).thread_deadline = 0.0
+    _tcp_of(stream).block(0.0)
     stream.close()
 
 

@@ -8,7 +8,6 @@ buffer. The transports of asyncio would copy both ways.
 from __future__ import annotations
 
 import errno
-import select
 import socket
 import struct
 import sys
@@ -53,6 +52,9 @@ Linux 5.4 and later."""
 
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
+_BLOCKING_TIMEOUT = struct.pack("ll", 0, 20_000)
+"""20 ms as a ``struct timeval``: the longest system call, between checks of the deadline."""
+
 CALLS_BEFORE_YIELD = 16
 """Consecutive system calls without blocking after which the task yields to the event loop."""
 
@@ -75,7 +77,8 @@ class TcpStream:
         self._closed = False
         self._calls = 0
         self.thread_deadline: float | None = None
-        """Set by :func:`~laminar.net.blocking.run_blocking`, while a thread waits in the calls."""
+        """Set while a thread uses the stream without an event loop."""
+        self._receive_flags, self._has_timeouts = 0, False
         self._segments = _segments_received(sock)
         _keep_alive(sock, PROBES if self._segments is None else PROBES_MAX)
 
@@ -90,7 +93,7 @@ class TcpStream:
                 continue
             except OSError as error:
                 raise self._translate(error) from error
-            rest = _unsent(batch, sent)
+            rest = _unsent(batch, sent) if sent < sum(map(len, batch)) else []
             if len(pending) > IOV_MAX:
                 rest.extend(pending[IOV_MAX:])
             pending = rest
@@ -105,7 +108,7 @@ class TcpStream:
             await self._yield_periodically()
         while True:
             try:
-                count = self._socket.recv_into(buffer)
+                count = self._socket.recv_into(buffer, 0, self._receive_flags)
             except BlockingIOError:
                 await self._wait(anyio.wait_readable)
                 continue
@@ -162,12 +165,8 @@ class TcpStream:
 
     async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
         self._calls = 0
-        if self.thread_deadline is not None:
-            poll = select.poll()
-            is_read = until_ready is anyio.wait_readable
-            poll.register(self._socket, select.POLLIN if is_read else select.POLLOUT)
-            left_s = self.thread_deadline - time.monotonic()
-            if left_s <= 0 or not poll.poll(1000 * left_s):
+        if self.thread_deadline is not None:  # the system call itself has waited
+            if until_ready is anyio.wait_writable or time.monotonic() >= self.thread_deadline:
                 raise DeadlineError
             return
         try:
@@ -180,6 +179,22 @@ class TcpStream:
         self._calls = 0
         if self.thread_deadline is None:
             await checkpoint()
+        elif time.monotonic() >= self.thread_deadline:
+            raise DeadlineError
+
+    def block(self, deadline: float | None, *, fills: bool = False) -> None:
+        """Let the calls wait in the calling thread until about ``deadline``, or no longer.
+
+        If a receive ``fills`` its buffer, it returns less only after a timeout.
+        """
+        self.thread_deadline, self._receive_flags = deadline, socket.MSG_WAITALL * fills
+        self._calls = 0
+        if not self._closed:
+            if not self._has_timeouts:
+                self._has_timeouts = True
+                for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+                    self._socket.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
+            self._socket.setblocking(deadline is not None)
 
     def _translate(self, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:

@@ -17,14 +17,14 @@ import sys
 from array import array
 from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Iterator, Sequence, Set
-from typing import Final, NamedTuple, Protocol, cast
+from typing import Final, NamedTuple, Protocol, TypeAlias
 
 import numpy as np
 import pyarrow as pa
 from xxhash import xxh3_64
 
 from laminar.arrow.buffer.segments import Numbers, PartitionIndex
-from laminar.arrow.codec import split_rows, stream_buffers
+from laminar.arrow.codec import Piece, split_rows, stream_buffers
 from laminar.arrow.compression.codec import decompress, original_size
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError
@@ -44,8 +44,6 @@ BLOCK_OVERHEAD_BYTES: Final = 320
 HASHED_BYTES_MAX: Final = 64 << 10
 """xxhash releases the GIL for more. Getting it back takes longer than hashing a whole block."""
 
-_IN_MEMORY: Final = (pa.Buffer, pa.RecordBatch)
-
 
 class Storage(Protocol):
     """A file with blocks."""
@@ -60,8 +58,7 @@ class Storage(Protocol):
 class Block(NamedTuple):
     """One block, and where it is."""
 
-    place: pa.Buffer | Storage | pa.RecordBatch
-    """A batch stands for a block that is not yet encoded. Its sizes are estimates."""
+    place: pa.Buffer | Storage
     offset: int
     stored_bytes: int
     """Less than ``size_bytes`` if it is stored compressed."""
@@ -85,13 +82,13 @@ class Block(NamedTuple):
     @property
     def is_ready(self) -> bool:
         """Whether loading the block needs neither the disk nor decompression."""
-        return isinstance(self.place, _IN_MEMORY) and self.stored_bytes == self.size_bytes
+        return isinstance(self.place, pa.Buffer) and self.stored_bytes == self.size_bytes
 
     def stored(self, start: int, size: int) -> pa.Buffer:
         """A part of the stored bytes, unverified."""
         if isinstance(self.place, pa.Buffer):
             return self.place.slice(self.offset + start, size)
-        return cast("Storage", self.place).read(self.offset + start, size)
+        return self.place.read(self.offset + start, size)
 
     def load(self) -> pa.Buffer:
         """The IPC messages. Raises ``ProtocolError`` if they are damaged, and ``SpillError``."""
@@ -112,6 +109,10 @@ class BlockSlice(NamedTuple):
     stop: int
 
 
+Found: TypeAlias = BlockSlice | Piece
+"""Rows of a run. A piece is a slice of rows that are not yet encoded, in the types for sorting."""
+
+
 def in_memory(blocks: Iterable[Block], *, wait: bool = True) -> Iterator[Block]:
     """Read ``blocks``, unverified, with one call for neighbours in a file.
 
@@ -119,7 +120,7 @@ def in_memory(blocks: Iterable[Block], *, wait: bool = True) -> Iterator[Block]:
     """
     for neighbours in _neighbours(blocks):
         place, start = neighbours[0][:2]
-        if isinstance(place, _IN_MEMORY):
+        if isinstance(place, pa.Buffer):
             yield from neighbours
             continue
         size = neighbours[-1].offset + neighbours[-1].stored_bytes - start
@@ -156,7 +157,7 @@ class Run:
         """The size of the blocks that are in memory."""
         self.stored_bytes = self.largest_bytes = self.size_bytes = 0
         # Not a list of tuples: this stays in memory when the blocks are on disk.
-        places: list[pa.Buffer | Storage | pa.RecordBatch] = []
+        places: list[pa.Buffer | Storage] = []
         numbers, self._starts = array("Q"), array("Q", [0])
         self._table = places, numbers
         for block in blocks:
@@ -182,8 +183,8 @@ class Run:
         self._table = spilled._table  # in one assignment, because other threads may be reading
         self.memory_bytes, self.stored_bytes = 0, spilled.stored_bytes
 
-    def slices(self, start: int, stop: int, bytes_max: int = 0) -> Iterator[BlockSlice]:
-        """The blocks of a range of rows. Those that are not encoded have up to ``bytes_max``."""
+    def slices(self, start: int, stop: int, bytes_max: int = sys.maxsize) -> Iterator[Found]:
+        """The blocks of a range of rows. Pieces that are not encoded have up to ``bytes_max``."""
         while start < stop:
             number = bisect_right(self._starts, start) - 1
             block, base = self._block(number), self._starts[number]
@@ -222,14 +223,14 @@ def select(
     ranges: Iterable[tuple[int, int]],
     skip: int = 0,
     count: int = sys.maxsize,
-    bytes_max: int = 0,
-) -> Iterator[BlockSlice]:
+    bytes_max: int = sys.maxsize,
+) -> Iterator[Found]:
     """Up to ``count`` rows of ``ranges`` of partitions after the first ``skip``.
 
     They are ordered by partition and then by run. ``bytes_max`` is that of :meth:`Run.slices`.
     """
     if len(runs) > 1:
-        ranges = ((number, number + 1) for bounds in ranges for number in range(*bounds))
+        ranges = [(number, number + 1) for bounds in ranges for number in range(*bounds)]
     for first, stop in ranges:
         for run in runs:
             start, end = run.index.span(first, stop)
@@ -283,7 +284,8 @@ def encode(
 
 def resident(data: pa.Buffer, rows: int, header: int) -> Block:
     """The block that consists of ``data``."""
-    return Block(data, 0, data.size, data.size, _checksum_of(data), rows, header)
+    size = data.size
+    return tuple.__new__(Block, (data, 0, size, size, _checksum_of(data), rows, header))
 
 
 def _checksum_of(data: pa.Buffer) -> int:

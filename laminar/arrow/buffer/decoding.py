@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import accumulate, groupby
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.buffer.blocks import Block, BlockSlice, in_memory, resident
-from laminar.arrow.codec import BatchDecoder
+from laminar.arrow.buffer.blocks import Block, BlockSlice, Found, in_memory, resident
+from laminar.arrow.buffer.segments import UNCOPIED_GRAINS, joined
+from laminar.arrow.codec import BatchDecoder, Piece
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.dictionaries import dictionaries_in, index_schema, with_dictionaries
 from laminar.errors import ProtocolError
@@ -22,6 +23,8 @@ from laminar.partition.gather import gather_rows, ranges
 
 GATHERED_SLICES_MIN: Final = 8
 """With more slices per block, gathering their rows is faster than slicing the blocks."""
+
+JOINED_BYTES_MAX: Final = 2 << 20
 
 CACHED_HEADER_BYTES_MIN: Final = 8 << 10
 """A smaller header costs no more to fetch and decode than a block does."""
@@ -83,16 +86,16 @@ class BlockDecoder:
 
     def decode(self, found: BlockSlice) -> pa.RecordBatch:
         """The rows of ``found``. Raises as :meth:`Block.load` does."""
-        return _sliced(self._decode_block(found.block, found.header), found)
+        return _sliced(self._decode_block(found.block, found.block.load(), found.header), found)
 
-    def _decode_block(self, block: Block, header: Block | None) -> pa.RecordBatch:
+    def _decode_block(self, block: Block, data: pa.Buffer, header: Block | None) -> pa.RecordBatch:
         if header is None:
             self._decoder.expect(self._schema)
-            batch = self._decoder.decode(block.load(), False)
+            batch = self._decoder.decode(data, False)
         elif (known := self._known_header(header)) is not None:
-            batch = self._decode_indices(block, known)
+            batch = self._decode_indices(data, known)
         else:
-            batch = self._decode_with_header(block, header)
+            batch = self._decode_with_header(data, header)
         if batch.num_rows != block.rows:
             raise ProtocolError("arrow", f"a block has {batch.num_rows} of its {block.rows} rows")
         return batch
@@ -103,11 +106,11 @@ class BlockDecoder:
             self._header = cached if cached and cached.schema.equals(self._schema) else None
         return self._header
 
-    def _decode_indices(self, block: Block, header: Header) -> pa.RecordBatch:
+    def _decode_indices(self, data: pa.Buffer, header: Header) -> pa.RecordBatch:
         if self._index_schema is None:
             self._index_schema = index_schema(self._schema)
         self._decoder.expect(self._index_schema)
-        indices = self._decoder.decode(block.load(), False)
+        indices = self._decoder.decode(data, False)
         try:
             return with_dictionaries(
                 indices, self._schema, header.dictionaries, check_bounds=self._validate_full
@@ -115,8 +118,8 @@ class BlockDecoder:
         except (pa.ArrowException, ValueError) as error:
             raise ProtocolError("arrow", f"a block does not fit its header: {error}") from error
 
-    def _decode_with_header(self, block: Block, header: Block) -> pa.RecordBatch:
-        stream = pa.py_buffer(b"".join([header.load(), block.load()]))
+    def _decode_with_header(self, data: pa.Buffer, header: Block) -> pa.RecordBatch:
+        stream = pa.py_buffer(b"".join([header.load(), data]))
         batch = self._checked(self._decoder.decode(stream, True))
         dictionaries = [found for column in batch.columns for found in dictionaries_in(column)]
         size = header.size_bytes
@@ -126,31 +129,33 @@ class BlockDecoder:
         return batch
 
     def decode_all(
+        self, rows: Sequence[Found], concatenator: Concatenator
+    ) -> list[pa.RecordBatch]:
+        """``rows`` in order. Pieces are copied, because each keeps its whole run in memory."""
+        batches: list[pa.RecordBatch] = []
+        group: Any
+        for kind, group in groupby(rows, type):
+            if kind is BlockSlice:
+                batches += self.decode_slices(list(group), concatenator)
+                continue
+            self._decoder.expect(self._schema)
+            for data, _ in serialized(list(group), concatenator):
+                batches.append(self._decoder.decode(data, False))
+        return batches
+
+    def decode_slices(
         self, slices: Sequence[BlockSlice], concatenator: Concatenator
     ) -> list[pa.RecordBatch]:
         """The rows of ``slices``, in order. Each block is read and decoded once."""
-        batches: list[pa.RecordBatch] = []
-        for is_encoded, group in groupby(slices, _is_encoded):
-            if is_encoded:
-                batches += self._decode_encoded(list(group), concatenator)
-            else:  # copies, because a slice would keep its whole run in memory
-                views = [cast("pa.RecordBatch", found.block.place) for found in group]
-                self._decoder.expect(self._schema)
-                for rows in concatenator.join(views):
-                    batches.append(self._decoder.decode(concatenator.trim(rows).serialize(), False))
-        return batches
-
-    def _decode_encoded(
-        self, slices: Sequence[BlockSlice], concatenator: Concatenator
-    ) -> list[pa.RecordBatch]:
         if len(slices) == 1:
             return [self.decode(slices[0])]
-        keys = [found.block.identity for found in slices]
+        keys = [(id(block[0]), block[1]) for block, _, _, _ in slices]  # their identities
         distinct = dict(zip(keys, slices, strict=True))
-        loaded = in_memory([found.block for found in distinct.values()])
+        # All checksums first, because each would evict the code of decoding from the CPU's cache.
+        loaded = [block.load() for block in in_memory([found[0] for found in distinct.values()])]
         decoded = {
-            key: self._decode_block(block, found.header)
-            for (key, found), block in zip(distinct.items(), loaded, strict=True)
+            key: self._decode_block(found.block, data, found.header)
+            for (key, found), data in zip(distinct.items(), loaded, strict=True)
         }
         if len(slices) > GATHERED_SLICES_MIN * len(decoded) and len(self._schema):
             whole, *separate = concatenator.join(list(decoded.values()))
@@ -170,6 +175,13 @@ class BlockDecoder:
         return with_schema(batch, self._schema)
 
 
+def serialized(pieces: list[Piece], concatenator: Concatenator) -> list[tuple[pa.Buffer, int]]:
+    """Encode slices of sorted runs, each with its rows. Small ones are joined, which costs less."""
+    alone_bytes = UNCOPIED_GRAINS * concatenator.grain_bytes
+    batches = joined(pieces, concatenator, JOINED_BYTES_MAX, alone_bytes)
+    return [(concatenator.trim(batch).serialize(), batch.num_rows) for batch in batches]
+
+
 def excerpt(block: Block, spans: Sequence[tuple[int, int]], concatenator: Concatenator) -> Block:
     """The rows of ``block`` in these ranges, as a block of their own for the same header.
 
@@ -183,10 +195,6 @@ def excerpt(block: Block, spans: Sequence[tuple[int, int]], concatenator: Concat
         whole = decoder.decode(BlockSlice(block, None, 0, block.rows))
         indices = gather_rows(whole, ranges(starts, stops - starts))
     return resident(concatenator.trim(indices).serialize(), indices.num_rows, 0)
-
-
-def _is_encoded(found: BlockSlice) -> bool:
-    return not isinstance(found.block.place, pa.RecordBatch)
 
 
 def _sliced(batch: pa.RecordBatch, found: BlockSlice) -> pa.RecordBatch:

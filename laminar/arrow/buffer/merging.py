@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from laminar.arrow.buffer.blocks import BlockSlice, Run
+from laminar.arrow.buffer.blocks import BlockSlice, Found, Run
 from laminar.arrow.buffer.decoding import BlockDecoder, HeaderCache
 from laminar.arrow.buffer.segments import Step
 from laminar.arrow.concatenation import Concatenator
@@ -124,7 +124,7 @@ class _Cursor:
         self._cache = cache
         self._index, self._position = run.index, position
         self._concatenator, self._read_bytes = concatenator, read_bytes
-        self._unread = run.slices(0, int(run.index.starts[-1]))
+        self._unread = run.slices(0, int(run.index.starts[-1]), read_bytes)
         self._ahead: deque[pa.RecordBatch] = deque()
 
     def take(self, window: range) -> Iterator[pa.RecordBatch]:
@@ -142,16 +142,20 @@ class _Cursor:
             yield batch
 
     def _read(self) -> None:
-        slices: list[BlockSlice] = []
-        size = 0
+        slices: list[Found] = []
+        size = header = 0
         cached_headers = self._cache.headers
         for found in self._unread:
-            is_same_header = slices and slices[-1].block.header == found.block.header
-            if found.header and not (is_same_header or found.header.checksum in cached_headers):
-                size += found.header.size_bytes
             slices.append(found)
-            size += found.block.size_bytes
-            if size + found.block.size_bytes > self._read_bytes:  # the next one would not fit
+            if isinstance(found, BlockSlice):
+                is_new = found.block.header != header
+                if found.header and is_new and found.header.checksum not in cached_headers:
+                    size += found.header.size_bytes
+                own, header = found.block.size_bytes, found.block.header
+            else:
+                own = found.size
+            size += own
+            if size + own > self._read_bytes:  # the next one would not fit
                 break
         decoder = BlockDecoder(self._concatenator.schema, self._cache)
         try:

@@ -19,16 +19,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from copy import copy
 from pathlib import Path
 from threading import RLock
-from typing import Final, Self, TypeAlias
+from typing import Final, Self, TypeAlias, cast
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer import blocks
-from laminar.arrow.buffer.blocks import Block, Run, select
+from laminar.arrow.buffer.blocks import Block, BlockSlice, Run, select
 from laminar.arrow.buffer.decoding import BlockDecoder, with_schema
 from laminar.arrow.buffer.row_buffer import COLUMN_OVERHEAD_BYTES
 from laminar.arrow.buffer.segments import (
+    UNCOPIED_GRAINS,
     Numbers,
     PartitionIndex,
     Segment,
@@ -61,9 +62,6 @@ SpillFolders: TypeAlias = Folder | Sequence[Folder] | None
 
 BATCH_BYTES: Final = 2 << 20
 """The rows of a partition are concatenated up to this size when they are read."""
-
-UNCOPIED_GRAINS: Final = 16
-"""Copying a larger piece of a partition costs more than its reader spends on one more batch."""
 
 MERGE_BYTES: Final = 32 << 20
 MERGED_SEGMENTS_MIN: Final = 4
@@ -449,7 +447,7 @@ class PartitionBuffer:
 
     def _spilled(self, runs: list[Run], partition: int) -> Iterator[pa.RecordBatch]:
         decoder = BlockDecoder(self.schema)
-        for found in select(runs, [(partition, partition + 1)]):
+        for found in cast("Iterator[BlockSlice]", select(runs, [(partition, partition + 1)])):
             self._check_open()
             try:
                 yield decoder.decode(found)

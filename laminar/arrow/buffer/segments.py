@@ -26,6 +26,12 @@ Numbers: TypeAlias = npt.NDArray[Any]
 GROUP_BYTES: Final = 4 << 20
 """Small partitions are merged in groups of about this size."""
 
+SEARCHED_ROWS_MIN: Final = 64
+"""With so many rows per partition, searching for the end of each is faster than a scan."""
+
+UNCOPIED_GRAINS: Final = 16
+"""Copying a larger piece of a partition costs more than its reader spends on one more batch."""
+
 
 class PartitionIndex:
     """Where each partition is among rows that are sorted by partition."""
@@ -35,7 +41,9 @@ class PartitionIndex:
     def __init__(self, partitions: Numbers, rows: Numbers) -> None:
         self.partitions = narrowed(partitions)
         """The partitions that have rows, ascending."""
-        self.starts = narrowed(np.append(0, np.cumsum(rows, dtype=np.int64)))
+        starts = np.zeros(len(rows) + 1, np.uint64)
+        rows.cumsum(dtype=np.uint64, out=starts[1:])
+        self.starts = narrowed(starts)
         """The first row of each, and then the number of rows."""
         # Views yield Python integers, ten times as fast as the arrays do.
         self._partitions, self._starts = self.partitions.data, self.starts.data
@@ -43,7 +51,7 @@ class PartitionIndex:
     @property
     def rows(self) -> Numbers:
         """The number of rows of each of :attr:`partitions`."""
-        return np.diff(self.starts)
+        return self.starts[1:] - self.starts[:-1]
 
     @property
     def size_bytes(self) -> int:
@@ -86,19 +94,28 @@ class Step(NamedTuple):
 def narrowed(numbers: Numbers) -> Numbers:
     """Integers in the smallest unsigned type of up to 32 bits that holds them, or as int64."""
     largest = int(numbers.max(initial=0))
-    fits = largest < 1 << 32 and numbers.min(initial=0) >= 0
+    fits = largest < 1 << 32 and (numbers.dtype.kind == "u" or numbers.min(initial=0) >= 0)
     return numbers.astype(np.min_scalar_type(largest) if fits else np.int64)
 
 
 def segment_of(batch: pa.RecordBatch, numbers: Numbers) -> Segment:
     """Sort ``batch`` by the partition ``numbers`` of its rows. A sorted one is not copied."""
+    order = None
     if (numbers[1:] < numbers[:-1]).any():
         numbers = narrowed(numbers)
         order = stable_order(numbers)
-        batch, numbers = gather_rows(batch, order) if batch.num_columns else batch, numbers[order]
-    starts = np.append(0, np.flatnonzero(numbers[1:] != numbers[:-1]) + 1)
-    index = PartitionIndex(numbers[starts], np.diff(starts, append=len(numbers)))
-    return Segment(batch, index, size_of(batch))
+        batch = gather_rows(batch, order) if batch.num_columns else batch
+    low, high = (numbers[[0, -1]] if order is None else numbers[order[[0, -1]]]).tolist()
+    if (high - low) * SEARCHED_ROWS_MIN < len(numbers):
+        partitions = np.arange(low, high + 1).astype(numbers.dtype)
+        ends = numbers.searchsorted(partitions, "right", order)
+    else:
+        numbers = numbers if order is None else numbers[order]
+        ends = np.append(np.flatnonzero(numbers[1:] != numbers[:-1]) + 1, len(numbers))
+        partitions = numbers[ends - 1]
+    rows = ends.copy()
+    rows[1:] -= ends[:-1]
+    return Segment(batch, PartitionIndex(partitions[rows > 0], rows[rows > 0]), size_of(batch))
 
 
 def segments_of(

@@ -6,14 +6,16 @@ them, which needs only a buffer that is still in the CPU's cache.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 
-from laminar.arrow.buffer.blocks import BLOCK_OVERHEAD_BYTES, Block, BlockSlice, Run
+from laminar.arrow.buffer.blocks import BLOCK_OVERHEAD_BYTES, Found, Run
 from laminar.arrow.buffer.segments import Numbers, Segment, narrowed
+from laminar.arrow.codec import Piece
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.row_sizes import byte_offsets
 
@@ -27,46 +29,58 @@ _VIEW_EXCESS_BYTES: Final = 12
 """How much larger a view is than the offset that replaces it in a sorted batch."""
 
 
+class _Sorted(NamedTuple):
+    segment: Segment
+    edges: memoryview
+    """The ascending rows at which the run can be cut by size."""
+    offsets: memoryview
+    """The bytes before each of them."""
+
+
 class SortedRun(Run):
-    """The rows of ``segment``. Its blocks are slices of it, of up to about ``block_bytes``."""
+    """The rows of ``segment``. They are read in slices of up to about ``block_bytes``."""
 
     def __init__(self, segment: Segment, concatenator: Concatenator, block_bytes: int) -> None:
         super().__init__(segment.by_partition, ())
-        self.segment: Segment | None = segment
-        """``None`` once the rows are on the disk."""
         batch, starts = segment.batch, self.index.starts.astype(np.int64)
         stride = max(1, len(batch) * min(STRIDE_BYTES, block_bytes) // segment.size_bytes)
-        edges = np.union1d(starts, np.arange(0, len(batch), stride))
+        edges = np.sort(np.concatenate([starts, np.arange(0, len(batch), stride)]), kind="stable")
         offsets = byte_offsets(batch.columns, edges)
         offsets += _VIEW_EXCESS_BYTES * concatenator.count_plain_views(batch) * edges - offsets[0]
-        self._edges, self._offsets = narrowed(edges).data, narrowed(offsets).data
-        self._partition_bytes = narrowed(np.diff(offsets[edges.searchsorted(starts)]))
+        self._sorted: _Sorted | None = _Sorted(segment, edges.data, offsets.data)
+        ends = offsets[edges.searchsorted(starts)]
+        self._partition_bytes = narrowed(ends[1:] - ends[:-1])
         self._block_bytes = block_bytes
         self.stored_bytes = self.size_bytes = int(offsets[-1])
-        self.largest_bytes = min(self.size_bytes, max(block_bytes, int(np.diff(offsets).max())))
-        self.memory_bytes = segment.size_bytes + BLOCK_OVERHEAD_BYTES * batch.num_columns
+        largest_bytes = int((offsets[1:] - offsets[:-1]).max())
+        self.largest_bytes = min(self.size_bytes, max(block_bytes, largest_bytes))
+        overhead_bytes = 2 * edges.nbytes + BLOCK_OVERHEAD_BYTES * batch.num_columns
+        self.memory_bytes = segment.size_bytes + overhead_bytes
+
+    @property
+    def segment(self) -> Segment | None:
+        """The rows; ``None`` once they are on the disk."""
+        return None if self._sorted is None else self._sorted.segment
 
     def move_to(self, spilled: Run) -> None:
         self._starts = spilled._starts
         super().move_to(spilled)
-        self.segment = None  # last, because other threads may be reading
+        self._sorted = None  # last, because other threads may be reading
 
-    def slices(self, start: int, stop: int, bytes_max: int = 0) -> Iterator[BlockSlice]:
-        edges, offsets = self._edges, self._offsets
-        bytes_max = min(bytes_max or self._block_bytes, self._block_bytes)
-        while start < stop:
-            if (segment := self.segment) is None:
-                yield from super().slices(start, stop)
-                return
+    def slices(self, start: int, stop: int, bytes_max: int = sys.maxsize) -> Iterator[Found]:
+        bytes_max = min(bytes_max, self._block_bytes)
+        while start < stop and (rows := self._sorted) is not None:
+            segment, edges, offsets = rows
             low, high, end = bisect_right(edges, start) - 1, bisect_left(edges, stop), stop
             if offsets[high] - offsets[low] > bytes_max:
                 high = max(low + 1, bisect_right(offsets, offsets[low] + bytes_max) - 1)
                 end = min(stop, edges[high])
-            rows, size = end - start, offsets[high] - offsets[low]
-            block = Block(segment.batch.slice(start, rows), 0, size, size, 0, rows, 0)
-            del segment  # a paused caller must not keep it in memory after a spill
-            yield BlockSlice(block, None, 0, rows)
+            found = [(segment.batch.slice(start, end - start), offsets[high] - offsets[low])]
+            del rows, segment  # a paused caller must not keep it in memory after a spill
+            yield tuple.__new__(Piece, found.pop())
             start = end
+        if start < stop:
+            yield from super().slices(start, stop)
 
     def partition_bytes(self) -> Numbers:
         return self._partition_bytes.astype(np.int64)
@@ -85,7 +99,7 @@ def sorted_runs(
     pieces = sum(len(segment.by_partition.partitions) for segment in segments)
     size_bytes = sum(segment.size_bytes for segment in segments)
     needs_merge = len(segments) > 1 and size_bytes < pieces * SEPARATE_PIECE_BYTES_MIN
-    if needs_merge or not concatenator.has_flat_rows:
+    if needs_merge or concatenator.has_dictionaries or not len(concatenator.schema):
         return []
     runs = [SortedRun(segment, concatenator, block_bytes) for segment in segments]
     # Views that share their values have no size of their own.

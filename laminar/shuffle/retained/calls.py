@@ -1,6 +1,6 @@
 """The calls that a reader makes to a holder: a fetch or a drop. Pure.
 
-Invariant: a call can be repeated at any point. A repeated fetch asks only for the rows that it lacks.
+Invariant: a call can be repeated at any point. A fetch then asks only for the rows that it lacks.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ import pyarrow as pa
 from laminar.arrow import codec
 from laminar.arrow.buffer.blocks import Block
 from laminar.errors import LaminarError, ProtocolError
-from laminar.shuffle.retained.decoder import RowDecoder
+from laminar.shuffle.retained.decoder import RowDecoder, Rows
 from laminar.shuffle.retained.handle import Holder
-from laminar.shuffle.retained.messages import Answer, Drop, Request, slices_of, without_rows
+from laminar.shuffle.retained.messages import Answer, Drop, Piece, Request, encode, slices_of, without_rows
 from laminar.shuffle.retained.parts import Losses, Part
 from laminar.wire import control
 from laminar.wire.frames import Kind, encode_frame
@@ -24,83 +24,66 @@ FRAME_BYTES_MAX: Final = 64 << 20
 
 
 class Call:
-    """A request for the process ``holder``, whose handles have up to this ``incarnation``."""
+    """A ``drop`` for the process ``holder``, whose handles have this ``incarnation``."""
 
-    def __init__(self, holder: Holder, incarnation: int) -> None:
-        self.holder = holder
-        self.incarnation = incarnation
-        self.rows = 0
-        """The rows that have arrived."""
+    rows = 0
+    """The rows that have arrived."""
 
-    @property
+    def __init__(self, holder: Holder, incarnation: int, drop: Drop) -> None:
+        self.holder, self.incarnation, self._drop = holder, incarnation, drop
+
     def is_wanted(self) -> bool:
-        """Whether anybody still needs the response."""
+        """Return whether anybody still needs the response."""
         return True
 
     def request(self) -> bytes:
         """Encode the frame that starts an attempt."""
-        raise NotImplementedError
+        return encode_frame(Kind.DROP, encode(self._drop))
 
-    def check_size(self, size_bytes: int) -> None:
-        """Raise ``ProtocolError`` unless the response can have blocks of this size."""
-        if size_bytes:
-            raise ProtocolError("fetch", f"unexpected blocks of {size_bytes:,} bytes")
+    def stored_bytes(self) -> int:
+        """Return the size of the outputs that the response is about."""
+        return 0
 
     def on_frame(self, answer: Answer, content: pa.Buffer) -> None:
         """Take the next frame of the response. Raises ``ProtocolError``."""
-
-
-class DropCall(Call):
-    """Makes a holder free outputs."""
-
-    def __init__(self, holder: Holder, incarnation: int, drop: Drop) -> None:
-        super().__init__(holder, incarnation)
-        self._drop = drop
-
-    def request(self) -> bytes:
-        return encode_frame(Kind.DROP, control.encode(self._drop))
 
 
 class Fetch(Call):
     """Fetches and decodes the rows of ``parts``, which have one holder."""
 
     def __init__(self, parts: list[Part], decoder: RowDecoder) -> None:
-        first = parts[0].outputs[0]._location
-        super().__init__(first.holder, first.incarnation)
-        self.size_bytes = 0
+        first = parts[0].outputs[0]
+        self.holder, self.incarnation = first._holder, first._location.incarnation
+        self.size_bytes = self._rows_max = self._bytes_max = self._attempts = 0
         """The size of the blocks that have arrived, before compression."""
-        self._parts = parts
-        self._decoder = decoder
-        self._pieces = [piece for part in parts for piece in part.pieces]
-        self._rows_max = sum([part.rows for part in parts])
-        self._bytes_max = 2 * sum([part.size_bytes for part in parts])  # those are estimates
+        self._parts, self._decoder = parts, decoder
+        self._blocks = decoder.for_blocks_of(first)
+        self._pieces: list[Piece] = []
+        for part in parts:
+            self._pieces += part.pieces
+            self._rows_max += part.rows
+            self._bytes_max += 2 * part.size_bytes  # that is an estimate
         self._batches: list[pa.RecordBatch] = []
-        self._headers: dict[int, Block] = {}
-        self._lost: Losses = {}
-        self._attempts = 0
+        self._lost: dict[bytes, str] = {}
 
-    @property
     def is_wanted(self) -> bool:
-        return any(part.is_wanted for part in self._parts)
+        return any(part.is_wanted() for part in self._parts)
 
     def request(self) -> bytes:
         known = self._decoder.header_cache.headers  # kept here, in case the cache evicts them
-        self._headers = {checksum: header.block for checksum, header in known.items()}
+        self._headers = {key: header.block for key, header in known.items()} if known else {}
         pieces = without_rows(self._pieces, self.rows) if self.rows else self._pieces
         room_bytes = max(0, self._bytes_max - self.size_bytes)
-        request = Request(pieces, room_bytes, tuple(known), verifies=self._attempts > 0)
         self._attempts += 1
-        return encode_frame(Kind.FETCH, control.encode(request))
+        request = Request(pieces, room_bytes, tuple(known), verifies=self._attempts > 1)
+        return encode_frame(Kind.FETCH, encode(request))
 
-    def check_size(self, size_bytes: int) -> None:
-        if size_bytes > FRAME_BYTES_MAX:
-            sizes = (each._location.stored_bytes for part in self._parts for each in part.outputs)
-            if size_bytes > FRAME_BYTES_MAX + 2 * sum(sizes):
-                raise ProtocolError("fetch", f"blocks of {size_bytes:,} bytes")
+    def stored_bytes(self) -> int:
+        return sum(each._location.stored_bytes for part in self._parts for each in part.outputs)
 
     def on_frame(self, answer: Answer, content: pa.Buffer) -> None:
         size_bytes = sum([size for stored_bytes, size, _, _ in answer.blocks if stored_bytes])
-        self.check_size(size_bytes)
+        check_size(self, size_bytes)
         slices = slices_of(answer, content, self._headers)
         rows = self.rows + sum([stop - start for _, _, start, stop in slices])
         is_empty = not slices and not (answer.is_last and (answer.lost or rows == self._rows_max))
@@ -108,24 +91,23 @@ class Fetch(Call):
             raise ProtocolError("fetch", f"a response with {rows:,} of {self._rows_max:,} rows")
         if answer.lost and answer.lost.keys() - {piece[0] for piece in self._pieces}:
             raise ProtocolError("fetch", "the loss of an output that was not requested")
-        batches = self._decoder.decode_blocks(self._parts[0].outputs[0], slices)
-        self._batches, self.rows = self._batches + batches, rows
-        self.size_bytes += size_bytes
-        self._lost.update(answer.lost)
+        self._batches += self._blocks.decode_slices(slices, self._decoder.concatenator)
+        self.rows, self.size_bytes, self._lost = rows, self.size_bytes + size_bytes, answer.lost
 
     def finish(self) -> None:
         """Give each part its rows, after the last frame."""
         batches, self._batches = self._batches[::-1], []
         row_bytes = self.size_bytes / max(1, self.rows)
         for part in self._parts:
-            rows, missing = [], part.rows
+            rows: list[Rows] = []
+            missing = part.rows
             while missing and batches:
                 batch = batches.pop()
                 if batch.num_rows > missing:
                     batches.append(batch.slice(missing))
                     batch = batch.slice(0, missing)
                 missing -= batch.num_rows
-                rows.append(codec.Piece(batch, int(batch.num_rows * row_bytes)))
+                rows.append(tuple.__new__(codec.Piece, (batch, int(batch.num_rows * row_bytes))))
             part.resolve(rows, part.rows - missing, self._lost)
 
     def fail(self, cause: LaminarError | str) -> None:
@@ -136,3 +118,9 @@ class Fetch(Call):
                 part.resolve([], 0, {self.holder: cause})
             else:
                 part.fail(cause)
+
+
+def check_size(call: Call, size_bytes: int) -> None:
+    """Raise ``ProtocolError`` unless a frame of the response to ``call`` can have this size."""
+    if size_bytes > FRAME_BYTES_MAX and size_bytes > FRAME_BYTES_MAX + 2 * call.stored_bytes():
+        raise ProtocolError("fetch", f"blocks of {size_bytes:,} bytes")

@@ -20,7 +20,7 @@ from laminar.net.tcp import PROBE_S
 from laminar.net.tls import observe_reads
 from laminar.shuffle.compression.link_meter import LinkMeter
 from laminar.shuffle.offload import offload
-from laminar.shuffle.retained.calls import Call
+from laminar.shuffle.retained.calls import Call, check_size
 from laminar.shuffle.retained.messages import ANSWER_BYTES_MAX, decode_answer
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
@@ -45,7 +45,7 @@ class Connection:
         self._rest = self._header
         """The missing part of the header, or of the frame."""
         self._frame: pa.Buffer | None = None
-        self._meter: LinkMeter | None = None
+        self.meter: LinkMeter | None = None
         self._clock: Callable[[], float] = anyio.current_time
         self._is_observed = False
 
@@ -63,16 +63,16 @@ class Connection:
                     raise StreamBrokenError("the holder closed the connection")
                 self._rest = self._rest[count:]
                 self.reads += 1
-                if self._meter is not None and not self._is_observed:
+                if self.meter is not None and not self._is_observed:
                     await self._measure(count, bool(self._rest), len(self._rest))
             length, kind, flags, _, content_bytes = HEADER.unpack(self._header)
             if self._frame is None:
                 self._begin_frame(call, length, kind, flags, content_bytes)
                 continue
             frame, self._frame, self._rest = self._frame, None, self._header
-            body = frame.slice(content_bytes).to_pybytes()
+            body = frame.slice(content_bytes)
             if kind == Kind.CLOSE:
-                raise ProtocolError("fetch", control.decode_close(body).reason)
+                raise ProtocolError("fetch", control.decode_close(body.to_pybytes()).reason)
             answer = decode_answer(body)
             if flags & Flag.COMPRESSED and thread_clock is None:
                 await offload(partial(call.on_frame, answer, frame), content_bytes)
@@ -84,16 +84,16 @@ class Connection:
     def _begin_frame(self, call: Call, length: int, kind: int, flags: int, size: int) -> None:
         if kind not in (Kind.BLOCKS, Kind.CLOSE) or not 0 < length <= ANSWER_BYTES_MAX:
             raise ProtocolError("fetch", f"a frame of kind {kind} with {length:,} bytes")
-        call.check_size(size)
+        check_size(call, size)
         self._frame = pa.allocate_buffer(size + length)
         self._rest = memoryview(self._frame).cast("B")
-        if flags & Flag.MEASURE and self._meter is None:
-            self._meter = LinkMeter()
+        if flags & Flag.MEASURE and self.meter is None:
+            self.meter = LinkMeter()
             self._is_observed = observe_reads(self.stream, self._measure)
 
     async def _measure(self, size: int, drained: bool, missing_bytes: int) -> None:
-        if self._meter is not None:
-            rate = self._meter.record(
+        if self.meter is not None:
+            rate = self.meter.record(
                 self._clock(), size, drained=drained, partial=missing_bytes > 0
             )
             if rate is not None:

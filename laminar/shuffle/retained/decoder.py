@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 
-from laminar.arrow.buffer.blocks import BlockSlice
+from laminar.arrow.buffer.blocks import BlockSlice, Found
 from laminar.arrow.buffer.decoding import BlockDecoder, HeaderCache
 from laminar.arrow.buffer.segments import joined
 from laminar.arrow.codec import Piece
@@ -18,23 +18,19 @@ from laminar.shuffle.retained.handle import ShuffleOutput
 JOINED_BYTES_MAX: Final = 128 << 10
 """Batches below this size are concatenated, because consumers have a fixed cost per batch."""
 
+DECODED_BYTES: Final = 1 << 20
+"""How much is decoded at a time, which a paused consumer then holds."""
+
 
 class Undecoded(NamedTuple):
     """Rows of a local or a stored output, which are decoded when the consumer reaches them."""
 
     output: ShuffleOutput
-    slices: list[BlockSlice]
+    rows: Sequence[Found]
+    size_bytes: int
 
 
 Rows: TypeAlias = Piece | Undecoded
-
-
-class DamagedOutputError(Exception):
-    """A block of ``output`` cannot be loaded."""
-
-    def __init__(self, output: ShuffleOutput, cause: Exception) -> None:
-        super().__init__(f"it is damaged, or was dropped: {cause}")
-        self.output = output
 
 
 class RowDecoder(NamedTuple):
@@ -46,52 +42,64 @@ class RowDecoder(NamedTuple):
     validates: Callable[[ShuffleOutput], bool]
     """Whether the values of an output are validated."""
 
-    def decode_blocks(
-        self, output: ShuffleOutput, slices: Sequence[BlockSlice]
-    ) -> list[pa.RecordBatch]:
-        """Decode rows from the holder of ``output``. Raises as ``Block.load`` does."""
-        decoder = BlockDecoder(self.schema, self.header_cache, validate_full=self.validates(output))
-        try:
-            return decoder.decode_all(slices, self.concatenator)
-        except ProtocolError as error:
-            if error.reason != "arrow":
-                raise
-            # Not a loss: the checksum matched, so a rerun would write the same block.
-            raise ProtocolError(
-                error.reason,
-                f"an output of {output.name!r} in {output.store or output.node} was written with "
-                f"invalid Arrow data ({error.detail}): correct those values, or skip their "
-                "validation with ShuffleConfig(validate='layout')",
-                peer=output.node,
-            ) from error
+    def for_blocks_of(self, output: ShuffleOutput) -> BlockDecoder:
+        """Return a decoder for the source of ``output``."""
+        return BlockDecoder(self.schema, self.header_cache, validate_full=self.validates(output))
 
-    def batches(self, rows: Sequence[Rows]) -> list[pa.RecordBatch]:
-        """Return ``rows`` as batches of a useful size. Raises :class:`DamagedOutputError`."""
+    def batches(self, rows: Sequence[Rows]) -> tuple[list[pa.RecordBatch], dict[Any, str]]:
+        """Return ``rows`` as batches of a useful size, or else the id of a damaged output."""
         pieces: list[Piece] = []
         for each in rows:
             if isinstance(each, Piece):
                 pieces.append(each)
                 continue
             try:
-                batches = self.decode_blocks(*each)
+                batches = self.for_blocks_of(each.output).decode_all(each.rows, self.concatenator)
             except (ProtocolError, SpillError) as error:
                 if isinstance(error, ProtocolError) and error.reason == "arrow":
-                    raise
-                raise DamagedOutputError(each.output, error) from error
+                    raise invalid_data_error(str(each.output), error, each.output.node) from error
+                return [], {each.output._location.id: f"it is damaged, or was dropped: {error}"}
             # Measuring a batch takes as long as decoding it, and an estimate is enough.
-            size = sum(block.size_bytes * (b - a) // block.rows for block, _, a, b in each.slices)
-            row_bytes = size / sum(map(len, batches))
+            row_bytes = each.size_bytes / sum(map(len, batches))
             pieces += [Piece(batch, int(len(batch) * row_bytes)) for batch in batches]
         if len(pieces) == 1:
-            return [pieces[0].rows]
-        return list(joined(pieces, self.concatenator, JOINED_BYTES_MAX))
+            return [pieces[0].rows], {}
+        return list(joined(pieces, self.concatenator, JOINED_BYTES_MAX)), {}
+
+
+def undecoded(output: ShuffleOutput, rows: Iterable[Found]) -> list[Rows]:
+    """Group ``rows`` by about ``DECODED_BYTES``, without separating the slices of a block."""
+    groups: list[Rows] = []
+    group: list[Found] = []
+    blocks: set[object] = set()
+    size = 0
+    for found in rows:
+        if isinstance(found, Piece):
+            key, own = None, found.size
+        else:
+            block, _, start, stop = found
+            key, own = block.identity, block.size_bytes * (stop - start) // block.rows
+        if size >= DECODED_BYTES and (key is None or key not in blocks):
+            groups.append(Undecoded(output, group, size))
+            group, blocks, size = [], set(), 0
+        group.append(found)
+        blocks.add(key)
+        size += own
+    return [*groups, Undecoded(output, group, size)] if group else groups
+
+
+def invalid_data_error(subject: str, error: ProtocolError, peer: str) -> ProtocolError:
+    """Not a loss: the checksum matched, so a rerun would write the same block."""
+    return ProtocolError(
+        error.reason,
+        f"{subject} was written with invalid Arrow data ({error.detail}): correct those values, or "
+        "skip their validation with ShuffleConfig(validate='layout')",
+        peer=peer,
+    )
 
 
 def are_ready(rows: Sequence[Rows]) -> bool:
     """Return whether ``rows`` can be decoded without blocking the event loop."""
-    return all(
-        block.is_ready and (header is None or header.is_ready)
-        for each in rows
-        if isinstance(each, Undecoded)
-        for block, header, _, _ in each.slices
-    )
+    slices = (found for each in rows if isinstance(each, Undecoded) for found in each.rows)
+    blocks = (block for found in slices if isinstance(found, BlockSlice) for block in found[:2])
+    return all(block is None or block.is_ready for block in blocks)

@@ -1,4 +1,4 @@
-"""Frees outputs on other nodes. A drop is repeated like any call, and dropping twice is harmless."""
+"""Frees outputs on other nodes. Dropping twice is harmless, so a drop can be repeated."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import anyio
 
 from laminar.errors import NAMED_MAX, LaminarError, RemoteError
 from laminar.model import NodeId
-from laminar.shuffle.retained.calls import DropCall
+from laminar.shuffle.retained.calls import Call
 from laminar.shuffle.retained.handle import Holder, ShuffleOutput
 from laminar.shuffle.retained.holders import HolderLostError, Holders
 from laminar.shuffle.retained.messages import PIECES_MAX, Drop
@@ -17,27 +17,26 @@ from laminar.shuffle.retained.messages import PIECES_MAX, Drop
 async def drop_remote_shuffle(holders: Holders, name: str, nodes: Iterable[NodeId]) -> None:
     """Make each of ``nodes`` free its outputs of the shuffle ``name``. Raises ``RemoteError``."""
     drop = Drop([], name.encode(errors="surrogatepass"))
-    await _drop(holders, [DropCall(Holder(node, ""), 0, drop) for node in sorted(nodes)])
+    await _drop(holders, [Call(Holder(node, ""), 0, drop) for node in sorted(nodes)])
 
 
 async def drop_remote_outputs(holders: Holders, outputs: Sequence[ShuffleOutput]) -> None:
     """Make the holders of ``outputs`` free them. Raises ``RemoteError``."""
     ids: dict[tuple[Holder, int], list[bytes]] = {}
     for output in outputs:
-        location = output._location
-        ids.setdefault((location.holder, location.incarnation), []).append(location.id)
+        ids.setdefault((output._holder, output._location.incarnation), []).append(output._location.id)
     calls = [
-        DropCall(holder, incarnation, Drop(own[start : start + PIECES_MAX]))
+        Call(holder, incarnation, Drop(own[start : start + PIECES_MAX]))
         for (holder, incarnation), own in ids.items()
         for start in range(0, len(own), PIECES_MAX)
     ]
     await _drop(holders, calls)
 
 
-async def _drop(holders: Holders, calls: list[DropCall]) -> None:
+async def _drop(holders: Holders, calls: list[Call]) -> None:
     failures: dict[NodeId, str] = {}
 
-    async def run(call: DropCall) -> None:
+    async def run(call: Call) -> None:
         try:
             await holders.run(call)
         except (HolderLostError, LaminarError) as error:

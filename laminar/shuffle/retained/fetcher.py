@@ -3,8 +3,8 @@
 Invariant: the memory of a part is reserved before it is requested, and its response is received
 whether or not its consumer continues. So a paused read keeps no connection, and delays no other.
 
-The event loop dials, repeats calls and downloads. A consumer in another thread does the rest itself;
-see :mod:`~laminar.shuffle.retained.thread_fetches`.
+The event loop dials, repeats calls and downloads. A consumer in another thread does the rest
+itself; see :mod:`~laminar.shuffle.retained.thread_fetches`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from itertools import groupby
+from operator import itemgetter
 from threading import Lock
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -34,7 +35,7 @@ from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.calls import Fetch
 from laminar.shuffle.retained.connection import Connection
-from laminar.shuffle.retained.decoder import RowDecoder, Rows, Undecoded
+from laminar.shuffle.retained.decoder import RowDecoder, Rows, undecoded
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.shuffle.retained.holders import GONE, HolderLostError, Holders
 from laminar.shuffle.retained.losses import combined, output_lost_error, reasons_of
@@ -123,7 +124,8 @@ class Fetcher:
             reserve_descriptors(count, f"reading from {count:,} more nodes")
         GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
         self._idle_s = 0.0
-        read = Read(options, self._decoder_for(options.schema), self._budget_bytes // 2, post)
+        decoder, prefetch_bytes = self._decoder_for(options.schema), self._budget_bytes // 2
+        read = Read(options.outputs, options.wanted, options.rows, decoder, prefetch_bytes, post)
         free_bytes = self._free_bytes()
         self._reads.add(weakref.ref(read, self._reads.discard))
         try:
@@ -166,7 +168,7 @@ class Fetcher:
 
         It then waits for its ``wake``, or for :meth:`fail_with_losses` if it has lost an output.
         """
-        while read.is_healthy:
+        while read.failure is None and not read.lost:
             if read.take():
                 if read.later_parts is not None:
                     self._request(read, read.to_request(self._free_bytes(), self._budget_bytes))
@@ -213,12 +215,11 @@ class Fetcher:
     def _select(self, part: Part) -> None:
         selection = self._store.select(part.pieces, 2 * part.size_bytes, self.header_cache.headers)
         handles = {output._location.id: output for output in part.outputs}
-        answer: list[Rows] = [
-            Undecoded(handles[output.id], [found for _, found in rows])
-            for output, rows in groupby(selection.rows, lambda row: row[0])
-        ]
-        rows = sum(found.stop - found.start for _, found in selection.rows)
-        part.resolve(answer, rows, dict(selection.lost.items()))
+        answer: list[Rows] = []
+        for output, rows in groupby(selection.rows, itemgetter(0)):
+            answer += undecoded(handles[output.id], map(itemgetter(1), rows))
+        missing_rows = sum(stop - start for _, _, start, stop in selection.rest)
+        part.resolve(answer, 0 if selection.lost else part.rows - missing_rows, selection.lost)
 
     def _request(self, read: Read, parts: Sequence[Part], *, is_shared: bool = False) -> None:
         """Request the ``parts`` of other processes. Shared ones must outlive an interrupt here."""
@@ -272,9 +273,9 @@ class Fetcher:
         (output,) = part.outputs
 
         def in_request_thread() -> list[BlockSlice] | str:
-            if not part.is_wanted:
+            if not part.is_wanted():
                 raise ClosedError("the read has ended")
-            with no_retries_once(lambda: not part.is_wanted):
+            with no_retries_once(lambda: not part.is_wanted()):
                 headers = self.header_cache.headers
                 return download(self._store.client, output, part.stored_rows, headers)
 
@@ -290,7 +291,7 @@ class Fetcher:
             if isinstance(result, str):
                 part.resolve([], 0, {output._location.id: result})
             else:
-                part.resolve([Undecoded(output, result)], part.rows, {})
+                part.resolve(undecoded(output, result), part.rows, {})
 
     async def fail_with_losses(self, read: Read) -> None:
         """Ask which other outputs are lost, so the engine need not find them attempt by attempt."""

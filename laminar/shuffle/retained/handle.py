@@ -80,11 +80,6 @@ class Location(NamedTuple):
     addr: str = ""
     cluster: str = ""
 
-    @property
-    def holder(self) -> Holder:
-        """The process that has the output."""
-        return tuple.__new__(Holder, (self.node, self.addr))  # twice as fast as calling the class
-
 
 class ShuffleOutput:
     """The handle of one task's output; created by :meth:`laminar.Node.write_shuffle`.
@@ -97,6 +92,7 @@ class ShuffleOutput:
 
     __slots__ = (
         "_checked",
+        "_holder",
         "_index",
         "_layout",
         "_location",
@@ -124,6 +120,7 @@ class ShuffleOutput:
         """Where the blocks are in the store; ``None`` if a node holds them."""
         self._layout = _intern_layout(layout)
         self._location = location
+        self._holder = _holder_of(location.node, location.addr)
         self._owner = owner
         self._origin = origin
         """The id under which the rows were first written, or the sources of a merge."""
@@ -322,6 +319,7 @@ def _parse_schema(serialized: bytes) -> pa.Schema:
 
 
 _parse_schema_cached: Final = lru_cache(16)(_parse_schema)
+_holder_of: Final = lru_cache(4096)(Holder)
 
 
 @lru_cache(256)
@@ -382,6 +380,8 @@ def validate_partitions(partitions: Partitions, count: int) -> Numbers:
 
     Raises ``ConfigError`` unless the partitions are distinct integers from 0 to ``count - 1``.
     """
+    if type(partitions) is list and len(partitions) == 1 and type(partitions[0]) is int:
+        partitions = partitions[0]
     if type(partitions) is int:
         partitions = range(partitions, partitions + 1)
     if (
@@ -427,6 +427,7 @@ def mismatch_error(
     second: ShuffleOutput,
     second_value: object,
 ) -> PartitionerMismatchError:
+    """The error for two outputs that differ in ``setting``."""
     return PartitionerMismatchError(
         f"the outputs differ in {setting}: {first_value} in {first}, {second_value} in {second}; "
         "write them with the same options and key types"

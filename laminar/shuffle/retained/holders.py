@@ -345,7 +345,7 @@ class Holders:
         if running.keepalive is None:
             running.keepalive = keepalive_of(config, self.tick_s)
         running.keepalive.received = has_progress or connection is None
-        if not call.is_wanted:
+        if not call.is_wanted():
             running.end(ClosedError("the read has ended"))
         elif silent_s and not has_progress and self.membership.is_lost(node, call.incarnation):
             running.end(HolderLostError(GONE.format(node)))

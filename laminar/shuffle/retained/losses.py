@@ -14,7 +14,7 @@ from laminar.shuffle.retained.parts import Losses
 
 def reasons_of(outputs: Sequence[ShuffleOutput], lost: Losses) -> dict[ShuffleOutput, str]:
     """Return those ``outputs`` that are ``lost`` by themselves or with their holder, and why."""
-    reasons = ((it, lost.get(it._location.id) or lost.get(it._location.holder)) for it in outputs)
+    reasons = ((it, lost.get(it._location.id) or lost.get(it._holder)) for it in outputs)
     return {output: reason for output, reason in reasons if reason}
 
 

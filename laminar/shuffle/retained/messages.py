@@ -10,15 +10,18 @@ The input is untrusted: decoding raises :class:`~laminar.errors.ProtocolError`.
 
 from __future__ import annotations
 
-from typing import Annotated, Final, TypeAlias
+from collections.abc import Callable
+from typing import Annotated, Final, TypeAlias, TypeVar
 
 import pyarrow as pa
-from msgspec import Meta, Struct
+from msgspec import Meta, MsgspecError, Struct, msgpack
 
 from laminar.arrow.buffer.blocks import ALIGNMENT, Block, BlockSlice
 from laminar.errors import ProtocolError
-from laminar.wire import control
+from laminar.net.stream import SendBuffer
 from laminar.wire.messages import Positive, Unsigned
+
+T = TypeVar("T")
 
 # The limits of one request.
 PIECES_MAX: Final = 1024
@@ -32,11 +35,11 @@ ANSWER_BYTES_MAX: Final = 4 << 20
 
 OutputId: TypeAlias = Annotated[bytes, Meta(min_length=16, max_length=16)]
 
-Ranges: TypeAlias = list[tuple[Unsigned, Unsigned]]
+Ranges: TypeAlias = Annotated[list[tuple[Unsigned, Unsigned]], Meta(max_length=PARTITIONS_MAX)]
 """Half-open ranges of partitions, as (first, stop)."""
 
 Piece: TypeAlias = tuple[OutputId, Ranges, Unsigned, Unsigned]
-"""An output, partitions, and the range of their rows. Without rows, it asks if the output exists."""
+"""An output, partitions, and the range of their rows. Without rows, it asks if that exists."""
 
 
 class Request(Struct, frozen=True, array_like=True):
@@ -62,23 +65,39 @@ class Drop(Struct, frozen=True, array_like=True):
 class Answer(Struct, frozen=True, array_like=True):
     """The body of a BLOCKS frame."""
 
-    blocks: list[tuple[Unsigned, Positive, Unsigned, Unsigned]]
+    blocks: Annotated[list[tuple[Unsigned, Positive, Unsigned, Unsigned]], Meta(max_length=2 * SLICES_MAX)]
     """(stored bytes, uncompressed bytes, checksum, rows). A known header has no stored bytes."""
     slices: Annotated[
         list[tuple[Positive, Unsigned, Unsigned, Positive]], Meta(max_length=SLICES_MAX)
     ]
     """The next rows, as (block, header or 0, start row, stop row). Blocks count from 1."""
     is_last: bool
-    lost: dict[OutputId, Annotated[str, Meta(max_length=REASON_LENGTH_MAX)]]
+    lost: dict[OutputId, str]
     """The requested outputs that cannot be read, each with the reason."""
 
 
-decode_drop: Final = control.decoder(Drop)
-decode_answer: Final = control.decoder(Answer)
-_decode_request: Final = control.decoder(Request)
+encode: Final = msgpack.encode
 
 
-def decode_request(body: bytes) -> Request:
+def _decoder(kind: type[T]) -> Callable[[SendBuffer], T]:
+    """Unlike the codec of control frames, this takes one call. All lists have a limit."""
+    decoder = msgpack.Decoder(kind)
+
+    def decode(body: SendBuffer) -> T:
+        try:
+            return decoder.decode(body)
+        except (MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise ProtocolError("fetch", f"{kind.__name__}: {error!s:.200}") from error
+
+    return decode
+
+
+decode_drop: Final = _decoder(Drop)
+decode_answer: Final = _decoder(Answer)
+_decode_request: Final = _decoder(Request)
+
+
+def decode_request(body: SendBuffer) -> Request:
     """Decode the body of a FETCH frame."""
     request = _decode_request(body)
     sizes = [stop - first for piece in request.pieces for first, stop in piece[1]]
@@ -99,7 +118,7 @@ def slices_of(answer: Answer, content: pa.Buffer, headers: dict[int, Block]) -> 
             continue
         if offset + stored_bytes > content.size or not 0 < stored_bytes <= size:
             raise ProtocolError("fetch", f"a block of {stored_bytes:,} and {size:,} bytes")
-        blocks.append(Block(content, offset, stored_bytes, size, checksum, rows, 0))
+        blocks.append(tuple.__new__(Block, (content, offset, stored_bytes, size, checksum, rows, 0)))
         if rows == 0:
             headers[checksum] = blocks[-1]
         offset += stored_bytes + -stored_bytes % ALIGNMENT
@@ -107,9 +126,8 @@ def slices_of(answer: Answer, content: pa.Buffer, headers: dict[int, Block]) -> 
     for number, header, start, stop in answer.slices:
         if max(number, header) > len(blocks) or not start < stop <= blocks[number - 1].rows:
             raise ProtocolError("fetch", f"there are no rows {start} to {stop} of block {number}")
-        slices.append(
-            BlockSlice(blocks[number - 1], blocks[header - 1] if header else None, start, stop)
-        )
+        found = blocks[number - 1], blocks[header - 1] if header else None, start, stop
+        slices.append(tuple.__new__(BlockSlice, found))
     return slices
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from operator import is_
-from typing import NamedTuple, Self
+from types import NoneType
+from typing import Final, NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
@@ -56,8 +58,11 @@ class WriteOptions(NamedTuple):
         """Build the routing that assigns rows to partitions. Raises ``ConfigError``."""
         is_unpartitioned = self.by is None and self.partition is None
         broadcast = is_unpartitioned and self.partitions in (None, 1)
-        # The fingerprint includes the node's name, so every writer uses the same placeholder.
-        return self.routing_over(NodeId("holder"), ["holder"], broadcast=broadcast, gather=None)
+        by = tuple(self.by) if type(self.by) is list else self.by
+        key = WriteOptions(by, self.partitions, None, self.boundaries, self.nulls, self.hash)
+        is_plain = self.boundaries is None and type(self.partitions) in (int, NoneType)
+        is_plain = is_plain and all(type(it) is str for it in (by if type(by) is tuple else [by or ""]))
+        return (_cached_routing if is_plain else _routing)(key, broadcast)
 
     def routing_over(
         self, node: NodeId, nodes: Sequence[str], *, broadcast: bool, gather: str | None
@@ -74,6 +79,14 @@ class WriteOptions(NamedTuple):
             broadcast=broadcast,
             gather=gather,
         )
+
+
+def _routing(options: WriteOptions, broadcast: bool) -> Routing:
+    # The fingerprint includes the node's name, so every writer uses the same placeholder.
+    return options.routing_over(NodeId("holder"), ["holder"], broadcast=broadcast, gather=None)
+
+
+_cached_routing: Final = lru_cache(16)(_routing)
 
 
 class ReadOptions(NamedTuple):
@@ -142,7 +155,7 @@ def _check(
         check_compatible(handles, read_schema)
     check_readable(handles, wanted)
     check_no_duplicate_rows(handles, wanted)
-    holders = frozenset(handle._location.holder for handle in handles if handle._index is None)
+    holders = frozenset(handle._holder for handle in handles if handle._index is None)
     is_complete = bool(handles) and all(handle._selected is None for handle in handles)
     is_whole = is_complete and all(handle._index is None for handle in handles)
     checked = _Checked(handles[1:], schema, read_schema, holders, is_whole)

@@ -11,7 +11,7 @@ parts of 2 MiB::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -28,7 +28,7 @@ from laminar.shuffle.retained.messages import (
 )
 from laminar.shuffle.stored.index import BlockRows, StoredIndex
 
-PARTS_AHEAD: Final = 4
+PARTS_AHEAD: Final = int(__import__("os").environ.get("PA", 4))
 """The number of full-size parts that a read prefetches."""
 
 HALVINGS_MAX: Final = 3
@@ -86,18 +86,17 @@ class Part:
         """Build a part without rows, which asks whether ``output`` still exists."""
         return cls([output], [(output._location.id, [], 0, 0)])
 
-    @property
     def is_wanted(self) -> bool:
-        """Whether a read may still need the answer."""
+        """Return whether a read may still need the answer."""
         return self.read is None or ((read := self.read()) is not None and read.failure is None)
 
-    def resolve(self, answer: list[Rows], rows: int, lost: Losses) -> None:
+    def resolve(self, answer: list[Rows], rows: int, lost: Mapping[Any, str]) -> None:
         """Record the first ``rows`` of the missing ones, and what the source has ``lost``."""
         self.rows, self.fetch = self.rows - rows, None
         if self.rows and rows:
             self.pieces = without_rows(self.pieces, rows)
         if lost:  # a request also has the parts of other reads
-            own = {self.outputs[0]._location.holder, *(piece[0] for piece in self.pieces)}
+            own = {self.outputs[0]._holder, *(piece[0] for piece in self.pieces)}
             self.lost = {key: reason for key, reason in lost.items() if key in own}
         self.answer = answer
         self._notify()
@@ -166,12 +165,12 @@ def split_into_parts(
                 if part.rows and (
                     part.size_bytes + piece_bytes > target_bytes
                     or part.partitions + count > PART_PARTITIONS_MAX
-                    or holder != location.holder
+                    or holder != output._holder
                 ):
                     yield part
                     part, target_bytes = Part([], []), size.of(output)
                     continue
-                holder = location.holder
+                holder = output._holder
                 part.outputs.append(output)
                 part.pieces.append((location.id, ranges, first, first + piece_rows))
                 part.rows += piece_rows
@@ -251,7 +250,7 @@ def group_into_requests(parts: Iterable[Part], request_bytes: int) -> list[list[
     requests: list[list[Part]] = []
     latest: dict[Holder, tuple[list[Part], int, int, int]] = {}
     for part in parts:
-        holder = part.outputs[0]._location.holder
+        holder = part.outputs[0]._holder
         request, size, pieces, partitions = latest.get(holder) or ([], 0, 0, 0)
         size, pieces = size + part.size_bytes, pieces + len(part.pieces)
         partitions += part.partitions

@@ -11,38 +11,38 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from typing import Final, TypeAlias
 
 import pyarrow as pa
 
+from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import LaminarError
-from laminar.shuffle.retained.decoder import DamagedOutputError, RowDecoder, Rows, Undecoded
-from laminar.shuffle.retained.options import ReadOptions
+from laminar.shuffle.retained.decoder import DECODED_BYTES, RowDecoder, Rows, Undecoded
+from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, PartSize, split_into_parts
 
 Post: TypeAlias = Callable[[Callable[[], object]], None]
 """Has the event loop call a function, from another thread."""
 
-DECODED_BYTES: Final = 1 << 20
-"""A delivery ends once it has so many bytes to decode, which a paused consumer then holds."""
-
 
 class Read:
-    """A read that is about ``prefetch_bytes`` ahead of its consumer. One thread at a time drives it.
+    """A read of ``outputs``, whose ``parts`` are about ``prefetch_bytes`` ahead of its consumer.
 
-    It has ``post`` if that is not the event loop's thread.
+    One thread at a time drives it. It has ``post`` if that is not the event loop's thread.
     """
 
     def __init__(
         self,
-        options: ReadOptions,
+        outputs: Sequence[ShuffleOutput],
+        wanted: Numbers | None,
+        rows: range,
         decoder: RowDecoder,
         prefetch_bytes: int,
         post: Post | None = None,
     ) -> None:
-        self.outputs = options.outputs
+        self.outputs = outputs
         self.decoder = decoder
         self.post = post
         self.wake: Callable[[], object] = bool
@@ -62,14 +62,9 @@ class Read:
         self._prefetch_bytes = prefetch_bytes
         self._size = PartSize(prefetch_bytes // PARTS_AHEAD)
         self.later_parts: Iterator[Part] | None = split_into_parts(
-            options.outputs, options.wanted, options.rows, self._size
+            outputs, wanted, rows, self._size
         )
         """The parts that are not yet planned; ``None`` once their end is known."""
-
-    @property
-    def is_healthy(self) -> bool:
-        """Whether the read has neither failed nor found a lost output."""
-        return self.failure is None and not self.lost
 
     def to_request(self, free_bytes: int, budget_bytes: int, *, waits: bool = False) -> list[Part]:
         """Reserve and return the next parts, while the node has ``free_bytes`` of its budget.
@@ -112,7 +107,7 @@ class Read:
         self.wake()
 
     def take(self) -> bool:
-        """Deliver the next rows that have arrived, up to about one part. Return if there are any."""
+        """Deliver the next rows that have arrived, up to about one part. ``False`` if none."""
         rows: list[Rows] = []
         parts, delivered_bytes, decoded_bytes = self.parts, 0, 0
         while parts and delivered_bytes < self._size.usual_bytes and decoded_bytes < DECODED_BYTES:
@@ -120,7 +115,8 @@ class Read:
             if (answer := part.answer) is None or part.lost:
                 break
             while answer and decoded_bytes < DECODED_BYTES:
-                decoded_bytes += _move_first(answer, rows)
+                rows.append(first := answer.pop(0))
+                decoded_bytes += first.size_bytes if isinstance(first, Undecoded) else 0
             if answer:
                 break
             part.answer, part.is_requested = None, False
@@ -132,15 +128,8 @@ class Read:
         self.taken, self.delivered_bytes = rows, delivered_bytes
         return bool(rows)
 
-    def decode(self) -> tuple[list[pa.RecordBatch], Losses]:
-        """Decode the delivery for :meth:`add_batches`, without changing the read. May block."""
-        try:
-            return self.decoder.batches(self.taken), {}
-        except DamagedOutputError as error:
-            return [], {error.output._location.id: str(error)}
-
     def add_batches(self, batches: list[pa.RecordBatch], lost: Losses) -> None:
-        """Replace the delivery by the result of :meth:`decode`."""
+        """Replace the delivery by the result of ``decoder.batches``."""
         self.taken = []
         self.batches += batches
         if lost:
@@ -168,26 +157,3 @@ class Read:
         """Raise a copy of the failure, as a traceback in it would keep the caller's frames."""
         if self.failure is not None:
             raise copy(self.failure)
-
-
-def _move_first(answer: list[Rows], rows: list[Rows]) -> int:
-    """Move the first rows of ``answer`` to ``rows``, and return the bytes to decode for them."""
-    first = answer[0]
-    if not isinstance(first, Undecoded):
-        rows += answer  # they come from another node, so all are decoded
-        answer.clear()
-        return 0
-    blocks: dict[tuple[int, int], int] = {}
-    count = size_bytes = 0
-    for block, _, _, _ in first.slices:
-        if block.identity not in blocks:
-            if size_bytes >= DECODED_BYTES:
-                break
-            blocks[block.identity] = block.size_bytes
-            size_bytes += block.size_bytes
-        count += 1
-    rows.append(Undecoded(first.output, first.slices[:count]))
-    del first.slices[:count]
-    if not first.slices:
-        del answer[0]
-    return size_bytes

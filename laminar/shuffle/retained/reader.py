@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Self
 
 import anyio
@@ -58,10 +59,8 @@ class ShuffleReader(AsyncOnly):
             while (batch := read.next_batch()) is None:
                 if not (read.taken or await self._take()):
                     raise StopAsyncIteration
-                if are_ready(read.taken):
-                    read.add_batches(*read.decode())
-                else:
-                    read.add_batches(*await in_thread(read.decode, None))
+                decode = partial(read.decoder.batches, read.taken)
+                read.add_batches(*decode() if are_ready(read.taken) else await in_thread(decode, None))
             return batch
 
     async def _take(self) -> bool:

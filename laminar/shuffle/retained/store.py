@@ -17,7 +17,7 @@ from threading import Lock
 from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
-from laminar.arrow.buffer.blocks import BlockSlice, Run, select
+from laminar.arrow.buffer.blocks import BlockSlice, Found, Run, select
 from laminar.arrow.buffer.partition_buffer import (
     BufferPool,
     MemoryPool,
@@ -52,7 +52,7 @@ class StoreSizes(NamedTuple):
 class Selection(NamedTuple):
     """The first rows of some pieces."""
 
-    rows: list[tuple[Output, BlockSlice]]
+    rows: list[tuple[Output, Found]]
     size_bytes: int
     """The size of their blocks."""
     rest: list[Piece]
@@ -137,32 +137,27 @@ class OutputStore:
 
         The headers whose checksums are among ``known_headers`` take no room.
         """
-        rows: list[tuple[Output, BlockSlice]] = []
+        rows: list[tuple[Output, Found]] = []
         lost: dict[bytes, str] = {}
         counted: set[tuple[int, int]] = set()
         size = 0
-        for number, (output_id, ranges, start, stop) in enumerate(pieces):
-            output = self._outputs.get(output_id)
+        for number, (output_id, ranges, first, stop) in enumerate(pieces):
+            output, start = self._outputs.get(output_id), first
             if output is None or (runs := output.runs(ranges)) is None:
                 lost[output_id] = self.why_missing(output_id)
-                continue
-            if lost or start >= stop:
-                continue
-            for found in select(runs, ranges, start, stop - start, bytes_max):
-                block, header, first_row, stop_row = found
-                own = 0 if (key := block.identity) in counted else block.size_bytes
-                if header and not (header.checksum in known_headers or header.content in counted):
-                    own += header.size_bytes
-                    counted.add(header.content)
-                if rows and ((own and size + own > bytes_max) or len(rows) == SLICES_MAX):
-                    rest = [(output_id, ranges, start, stop), *pieces[number + 1 :]]
-                    return Selection(rows, size, rest, lost)
-                counted.add(key)  # a block is sent once for all its slices
-                rows.append((output, found))
-                size += own
-                start += stop_row - first_row
-            if start < stop:
-                lost[output_id] = "its holder has other rows than its handle states"
+            elif start < stop and not lost:
+                for found in select(runs, ranges, start, stop - start, bytes_max):
+                    if isinstance(found, BlockSlice):
+                        own, count = _new_bytes(found, counted, known_headers), found.stop - found.start
+                    else:
+                        own, count = found.size, found.rows.num_rows
+                    if rows and ((own and size + own > bytes_max) or len(rows) == SLICES_MAX):
+                        rest = [(output_id, ranges, start, stop), *pieces[number + 1 :]]
+                        return Selection(rows, size, rest, lost)
+                    rows.append((output, found))
+                    size, start = size + own, start + count
+                if start < stop:
+                    lost[output_id] = "its holder has other rows than its handle states"
         return Selection(rows, size, [], lost)
 
     def runs_of(self, output_id: bytes) -> list[Run] | None:
@@ -226,3 +221,13 @@ class OutputStore:
             held_bytes=usage.memory_bytes + usage.spilled_bytes,
             spilled_bytes=usage.spilled_bytes,
         )
+
+
+def _new_bytes(found: BlockSlice, counted: set[tuple[int, int]], known: Container[int]) -> int:
+    """The size of the block and its header, each of which is sent once for all their slices."""
+    sizes = {found.block.identity: found.block.size_bytes}
+    if found.header is not None and found.header.checksum not in known:
+        sizes[found.header.content] = found.header.size_bytes
+    size = sum([size for key, size in sizes.items() if key not in counted])
+    counted.update(sizes)
+    return size

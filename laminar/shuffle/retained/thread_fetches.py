@@ -80,7 +80,7 @@ class ThreadFetches:
                 return False
             pool, connection, _ = sent
             receive = partial(connection.receive, fetch, time.monotonic)
-            if not _run_blocking(connection.stream, receive, WAIT_S):
+            if not _run_blocking(connection.stream, receive, WAIT_S, fills=connection.meter is None):
                 is_intact = True
                 return False
             sent = None
@@ -104,7 +104,7 @@ class ThreadFetches:
     # -- on the event loop -----------------------------------------------------------------
 
     def _resume(self, fetch: Fetch, sent: _Sent, *, is_intact: bool) -> None:
-        is_wanted = fetch.is_wanted and not self._closed
+        is_wanted = fetch.is_wanted() and not self._closed
         if not (is_intact and is_wanted):
             self._holders.discard(sent.pool, sent.connection)
         if is_wanted:
@@ -123,7 +123,7 @@ class ThreadFetches:
         """Receive the responses that have waited too long for their consumers."""
         sent_before = time.monotonic() - TAKE_OVER_S
         for fetch, sent in self._unreceived.copy().items():
-            if (self._closed or sent.at <= sent_before) and self._unreceived.pop(fetch, None):
+            if (self._closed or sent.at <= sent_before) and self._unreceived.pop(fetch, None) is not None:
                 self._resume(fetch, sent, is_intact=True)
 
     def close(self) -> None:
