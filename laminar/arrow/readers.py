@@ -124,7 +124,7 @@ class RepeatableReader(pa.ipc.RecordBatchStreamReader):
     ) -> None:
         self._cursor = _Cursor(schema, batches, refusal)
         stream: Any = _IpcStream(self._cursor)
-        self._open(pa.PythonFile(stream, "r"), options=_READ_OPTIONS)  # __init__ takes twice as long
+        super().__init__(pa.PythonFile(stream, "r"), options=_READ_OPTIONS)
 
     @property
     def schema(self) -> pa.Schema:

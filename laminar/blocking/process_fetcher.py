@@ -13,9 +13,9 @@ from laminar.config import ShuffleConfig
 from laminar.model import Incarnation, NodeId, node_id
 from laminar.node.config import NodeConfig
 from laminar.node.keys import NodeKeys
+from laminar.shuffle.fetch.holders import Holders
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import Location, ShuffleOutput
-from laminar.shuffle.retained.holders import Holders
 from laminar.shuffle.retained.store import OutputStore
 from laminar.support.forks import refuse_after_fork
 from laminar.support.loop_thread import LoopThread

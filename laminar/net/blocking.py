@@ -15,7 +15,11 @@ from laminar.net.tls import TlsStream
 
 
 def run_blocking(
-    stream: ByteStream, function: Callable[[], Coroutine[Any, Any, None]], timeout_s: float, *, fills: bool = False
+    stream: ByteStream,
+    function: Callable[[], Coroutine[Any, Any, None]],
+    timeout_s: float,
+    *,
+    fills: bool = False,
 ) -> bool:
     """Run ``function``, which awaits only ``stream``; return whether it ends within ``timeout_s``.
 

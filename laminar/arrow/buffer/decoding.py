@@ -128,9 +128,7 @@ class BlockDecoder:
         self._cache.add(self._header)
         return batch
 
-    def decode_all(
-        self, rows: Sequence[Found], concatenator: Concatenator
-    ) -> list[pa.RecordBatch]:
+    def decode_all(self, rows: Sequence[Found], concatenator: Concatenator) -> list[pa.RecordBatch]:
         """``rows`` in order. Pieces are copied, because each keeps its whole run in memory."""
         batches: list[pa.RecordBatch] = []
         group: Any

@@ -46,7 +46,7 @@ from laminar.batch.scheduling.stages import Input
 from laminar.batch.scheduling.workers import FLUSHES_MAX
 from laminar.batch.worker.calls import Call, FinishedCalls, format_user_stack, is_raised_by_user
 from laminar.batch.worker.heavy_hitters import HeavyHitters
-from laminar.errors import ClosedError, ConfigError, OutputLostError
+from laminar.errors import ClosedError, ConfigError, OutputLostError, PeerUnreachableError
 from laminar.shuffle.retained.handle import ALL_ROWS, Layout, Partitions, ShuffleOutput
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.output import Output as PartitionedOutput
@@ -237,6 +237,10 @@ class Attempt:
                 yield from filter(len, self.cancellable(timed("fetching", reader)))
             except OutputLostError as error:
                 self._record_loss(OutputLostError(str(error), outputs=error.outputs))
+                raise
+            except PeerUnreachableError as error:  # the scheduler can write the rows elsewhere
+                cut_off = [output for output in outputs if output.node == error.peer]
+                self._record_loss(OutputLostError(str(error), outputs=cut_off))
                 raise
             finally:
                 del self._open_reads[reader]

@@ -5,21 +5,21 @@ names that immutable output and has the row count of each partition. The engine 
 the tasks that read, which fetch their partitions from the holders::
 
       holder                                                    reader
-    rows ─▶ store ────────────── handle, by the engine ───────▶ read_plan: cuts the read into
-              │  blocks, in memory or spilled                      │       parts, in order
+    rows ─▶ store ────────────── handle, by the engine ───────▶ read: cuts the rows into
+              │  sorted in memory, or spilled                      │  parts, in order
               ▼                                                    ▼
-            server ◀── requests: parts of outputs ───────────── fetcher: within the budget
-            (response) ── responses: blocks, as stored ─────────▶  │
-                                                                   ▼
-                                                                reader: checks and decodes
+            server ◀── request: pieces of outputs ───────────── fetcher: within the budget
+            (response) ── response: blocks ─────────────────────▶  │
+                        on the reader's connection                 ▼
+                                                                decoder: checks and decodes
 
 Handles are the only metadata. A failed attempt returns no handle, and the engine passes on one
 handle if two attempts succeed. So the nodes need no coordination, and a holder keeps no state for
 a reader.
 
-Requests are idempotent, so the fetcher resends any that may be lost. A read fails only if a holder
-is gone or lacks the blocks, and its error names the outputs to recompute. The row counts in the
-handles prove that a read is complete. See ``docs/design/retained-output.md``.
+A read fails only if a holder is gone or lacks the blocks, and its error names the outputs to
+recompute. The row counts in the handles prove that a read is complete.
+:mod:`laminar.shuffle.fetch` has the connections. See ``docs/design/retained-output.md``.
 
 The modules::
 
@@ -36,16 +36,14 @@ The modules::
     merge       holder: merges several outputs into one
     owners      holder: decides when the outputs of an absent owner are freed
     server      holder: answers fetch requests
-    response    holder: selects the blocks of a response and cuts them into frames
+    response    holder: encodes the frames of a response
 
     parts       reader: splits a read into parts, and groups parts into requests
-    read_plan   reader: tracks the parts of one read, and verifies their row counts
-    read_ahead  reader: widens a read to the small partitions that will be read next
-    reads       reader: the reads in progress, and the memory that they use
-    fetcher     reader: sends requests, resends them, and detects lost holders
-    absent_holders  reader: decides when the outputs of an absent node count as lost
-    reader      reader: ``ShuffleReader``, which decodes blocks into record batches
-
-    messages    the wire format of requests and responses
-    channels    sends and receives the frames of those messages
+    read        reader: the state of one read
+    read_ahead  reader: requests the small partitions that will be read next
+    fetch       reader: the call that fetches parts from a holder
+    fetcher     reader: gets the parts of all reads from their sources
+    decoder     reader: decodes blocks into record batches
+    losses      reader: the errors that name lost outputs
+    reader      reader: ``ShuffleReader``, which drives a read from a task
 """

@@ -13,6 +13,7 @@ from laminar.arrow.buffer.segments import joined
 from laminar.arrow.codec import Piece
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ProtocolError, SpillError
+from laminar.shuffle.fetch.messages import invalid_data_error
 from laminar.shuffle.retained.handle import ShuffleOutput
 
 JOINED_BYTES_MAX: Final = 128 << 10
@@ -86,16 +87,6 @@ def undecoded(output: ShuffleOutput, rows: Iterable[Found]) -> list[Rows]:
         blocks.add(key)
         size += own
     return [*groups, Undecoded(output, group, size)] if group else groups
-
-
-def invalid_data_error(subject: str, error: ProtocolError, peer: str) -> ProtocolError:
-    """Not a loss: the checksum matched, so a rerun would write the same block."""
-    return ProtocolError(
-        error.reason,
-        f"{subject} was written with invalid Arrow data ({error.detail}): correct those values, or "
-        "skip their validation with ShuffleConfig(validate='layout')",
-        peer=peer,
-    )
 
 
 def are_ready(rows: Sequence[Rows]) -> bool:

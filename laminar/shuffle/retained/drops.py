@@ -8,10 +8,10 @@ import anyio
 
 from laminar.errors import NAMED_MAX, LaminarError, RemoteError
 from laminar.model import NodeId
-from laminar.shuffle.retained.calls import Call
-from laminar.shuffle.retained.handle import Holder, ShuffleOutput
-from laminar.shuffle.retained.holders import HolderLostError, Holders
-from laminar.shuffle.retained.messages import PIECES_MAX, Drop
+from laminar.shuffle.fetch.call import Call, Holder
+from laminar.shuffle.fetch.holders import HolderLostError, Holders
+from laminar.shuffle.fetch.messages import PIECES_MAX, Drop
+from laminar.shuffle.retained.handle import ShuffleOutput
 
 
 async def drop_remote_shuffle(holders: Holders, name: str, nodes: Iterable[NodeId]) -> None:
@@ -24,7 +24,9 @@ async def drop_remote_outputs(holders: Holders, outputs: Sequence[ShuffleOutput]
     """Make the holders of ``outputs`` free them. Raises ``RemoteError``."""
     ids: dict[tuple[Holder, int], list[bytes]] = {}
     for output in outputs:
-        ids.setdefault((output._holder, output._location.incarnation), []).append(output._location.id)
+        ids.setdefault((output._holder, output._location.incarnation), []).append(
+            output._location.id
+        )
     calls = [
         Call(holder, incarnation, Drop(own[start : start + PIECES_MAX]))
         for (holder, incarnation), own in ids.items()

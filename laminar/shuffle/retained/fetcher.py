@@ -4,7 +4,7 @@ Invariant: the memory of a part is reserved before it is requested, and its resp
 whether or not its consumer continues. So a paused read keeps no connection, and delays no other.
 
 The event loop dials, repeats calls and downloads. A consumer in another thread does the rest
-itself; see :mod:`~laminar.shuffle.retained.thread_fetches`.
+itself; see :mod:`~laminar.shuffle.fetch.thread_calls`.
 """
 
 from __future__ import annotations
@@ -31,20 +31,21 @@ from laminar.arrow.pruning import DISTINCT_BYTES_MAX
 from laminar.config import ShuffleConfig
 from laminar.errors import ClosedError, LaminarError, OutputLostError, RemoteError, StoreError
 from laminar.net.descriptors import reserve_descriptors
+from laminar.shuffle.fetch.call import Post
+from laminar.shuffle.fetch.connection import Connection
+from laminar.shuffle.fetch.holders import GONE, HolderLostError, Holders
+from laminar.shuffle.fetch.thread_calls import ThreadCalls
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
-from laminar.shuffle.retained.calls import Fetch
-from laminar.shuffle.retained.connection import Connection
 from laminar.shuffle.retained.decoder import RowDecoder, Rows, undecoded
+from laminar.shuffle.retained.fetch import Fetch
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
-from laminar.shuffle.retained.holders import GONE, HolderLostError, Holders
 from laminar.shuffle.retained.losses import combined, output_lost_error, reasons_of
 from laminar.shuffle.retained.options import ReadOptions
 from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, group_into_requests
-from laminar.shuffle.retained.read import Post, Read
+from laminar.shuffle.retained.read import Read
 from laminar.shuffle.retained.read_ahead import ReadAhead
 from laminar.shuffle.retained.store import OutputStore
-from laminar.shuffle.retained.thread_fetches import ThreadFetches
 from laminar.shuffle.stored.download import DOWNLOADS_MAX, download
 from laminar.storage.cloud.retries import no_retries_once
 from laminar.support.gil import GIL_MONITOR
@@ -101,7 +102,7 @@ class Fetcher:
         self._read_ahead_lock = Lock()
         self._reads: set[weakref.ref[Read]] = set()
         """The reads that may use memory. An abandoned one drops out."""
-        self._in_threads = ThreadFetches(holders, self._start, self._fetch)
+        self._in_threads = ThreadCalls(holders.pools, self._start, self._fetch)
         self._download_threads: WeakValueDictionary[str, anyio.CapacityLimiter]
         self._download_threads = WeakValueDictionary()
         """By store, so that the outage of one does not delay the reads of another."""
@@ -119,10 +120,9 @@ class Fetcher:
         """Start a read; see :class:`Read`. Raises ``ClosedError`` and ``ConfigError``."""
         if self._closed:
             raise self._closed_error()
-        if new := options.holders - self.holders.pools.keys():
+        if new := options.holders - self.holders.pools.by_holder.keys():
             count = sum(holder.node != self._store.node for holder in new)
             reserve_descriptors(count, f"reading from {count:,} more nodes")
-        GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
         self._idle_s = 0.0
         decoder, prefetch_bytes = self._decoder_for(options.schema), self._budget_bytes // 2
         read = Read(options.outputs, options.wanted, options.rows, decoder, prefetch_bytes, post)
@@ -223,6 +223,7 @@ class Fetcher:
 
     def _request(self, read: Read, parts: Sequence[Part], *, is_shared: bool = False) -> None:
         """Request the ``parts`` of other processes. Shared ones must outlive an interrupt here."""
+        GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
         post, remote = read.post, []
         for part in parts:
             part.is_requested = True

@@ -21,6 +21,7 @@ from laminar.arrow.buffer.segments import Numbers, narrowed
 from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError
 from laminar.model import NodeId
 from laminar.partition.fingerprint import agree
+from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.stored.index import StoredIndex
@@ -51,14 +52,6 @@ class Layout(NamedTuple):
     """The indices of the key columns in the schema."""
     fingerprint: tuple[tuple[str, str], ...]
     """The (setting, value) pairs that determine the partition of a key."""
-
-
-class Holder(NamedTuple):
-    """The process from which an output is fetched."""
-
-    node: NodeId
-    addr: str
-    """Its advertised address; empty if only the membership can tell."""
 
 
 class Location(NamedTuple):

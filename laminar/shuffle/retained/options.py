@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from operator import is_
 from types import NoneType
@@ -20,13 +20,13 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.hashing import VNODES_MAX
 from laminar.partition.range_partitioner import Nulls
+from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.partitioned.bounded_input import Placing
 from laminar.shuffle.partitioned.routing import Key, Routing
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.handle import (
     ALL_ROWS,
     UNKNOWN_INCARNATION,
-    Holder,
     Partitions,
     ShuffleOutput,
     as_handle_list,
@@ -61,7 +61,9 @@ class WriteOptions(NamedTuple):
         by = tuple(self.by) if type(self.by) is list else self.by
         key = WriteOptions(by, self.partitions, None, self.boundaries, self.nulls, self.hash)
         is_plain = self.boundaries is None and type(self.partitions) in (int, NoneType)
-        is_plain = is_plain and all(type(it) is str for it in (by if type(by) is tuple else [by or ""]))
+        is_plain = is_plain and all(
+            type(it) is str for it in (by if type(by) is tuple else [by or ""])
+        )
         return (_cached_routing if is_plain else _routing)(key, broadcast)
 
     def routing_over(
@@ -86,7 +88,7 @@ def _routing(options: WriteOptions, broadcast: bool) -> Routing:
     return options.routing_over(NodeId("holder"), ["holder"], broadcast=broadcast, gather=None)
 
 
-_cached_routing: Final = lru_cache(16)(_routing)
+_cached_routing: Final[Callable[[WriteOptions, bool], Routing]] = lru_cache(16)(_routing)
 
 
 class ReadOptions(NamedTuple):

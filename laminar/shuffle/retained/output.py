@@ -27,8 +27,8 @@ from laminar.arrow.buffer.usage import Usage
 from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ClosedError
 from laminar.model import NodeId
+from laminar.shuffle.fetch.messages import Ranges
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
-from laminar.shuffle.retained.messages import Ranges
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.stored.index import StoredIndex
 

@@ -17,18 +17,13 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import LaminarError
+from laminar.shuffle.fetch.call import Holder
+from laminar.shuffle.fetch.messages import PARTITIONS_MAX, PIECES_MAX, Piece, Ranges, without_rows
 from laminar.shuffle.retained.decoder import Rows
-from laminar.shuffle.retained.handle import Holder, ShuffleOutput
-from laminar.shuffle.retained.messages import (
-    PARTITIONS_MAX,
-    PIECES_MAX,
-    Piece,
-    Ranges,
-    without_rows,
-)
+from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.stored.index import BlockRows, StoredIndex
 
-PARTS_AHEAD: Final = int(__import__("os").environ.get("PA", 4))
+PARTS_AHEAD: Final = 4
 """The number of full-size parts that a read prefetches."""
 
 HALVINGS_MAX: Final = 3

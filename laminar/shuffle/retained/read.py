@@ -13,18 +13,15 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
-from typing import Final, TypeAlias
 
 import pyarrow as pa
 
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import LaminarError
+from laminar.shuffle.fetch.call import Post
 from laminar.shuffle.retained.decoder import DECODED_BYTES, RowDecoder, Rows, Undecoded
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, PartSize, split_into_parts
-
-Post: TypeAlias = Callable[[Callable[[], object]], None]
-"""Has the event loop call a function, from another thread."""
 
 
 class Read:

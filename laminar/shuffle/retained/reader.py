@@ -60,7 +60,9 @@ class ShuffleReader(AsyncOnly):
                 if not (read.taken or await self._take()):
                     raise StopAsyncIteration
                 decode = partial(read.decoder.batches, read.taken)
-                read.add_batches(*decode() if are_ready(read.taken) else await in_thread(decode, None))
+                read.add_batches(
+                    *decode() if are_ready(read.taken) else await in_thread(decode, None)
+                )
             return batch
 
     async def _take(self) -> bool:

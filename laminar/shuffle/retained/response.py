@@ -21,7 +21,7 @@ from laminar.arrow.compression.codec import Compressed, Level, compress
 from laminar.arrow.compression.layout import buffer_widths
 from laminar.errors import ProtocolError, SpillError
 from laminar.net.stream import BOUNDARY, SendBuffer
-from laminar.shuffle.retained.messages import REASON_LENGTH_MAX, Answer, encode
+from laminar.shuffle.fetch.messages import REASON_LENGTH_MAX, Answer, encode
 from laminar.shuffle.retained.output import Output
 from laminar.shuffle.retained.store import Selection
 from laminar.wire.frames import HEADER, Flag, Kind
@@ -135,7 +135,11 @@ class ResponseFrame:
             if rows.stored_bytes <= block.stored_bytes:
                 self.blocks[entry.index], first = rows, 0
                 for position, (start, stop) in zip(entry.slices, spans, strict=True):
-                    self._slices[position] = *self._slices[position][:2], first, first + stop - start
+                    self._slices[position] = (
+                        *self._slices[position][:2],
+                        first,
+                        first + stop - start,
+                    )
                     first += stop - start
         elif verifies and block.stored_bytes:
             block.load()
@@ -154,5 +158,7 @@ class ResponseFrame:
                 flags |= Flag.COMPRESSED * (size < original_size)
         for output, reason in self.lost.items():  # it may have a path that is not valid UTF-8
             self.lost[output] = reason.encode(errors="replace").decode()[:REASON_LENGTH_MAX]
-        body = encode(Answer([block[2:6] for block in self.blocks], self._slices, is_last, self.lost))
+        body = encode(
+            Answer([block[2:6] for block in self.blocks], self._slices, is_last, self.lost)
+        )
         return [HEADER.pack(len(body), Kind.BLOCKS, flags, 0, total), BOUNDARY, *buffers, body]

@@ -25,11 +25,11 @@ from laminar.arrow.compression.rule import CompressionRule
 from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError, SpillError, StreamClosedError, StreamError
 from laminar.model import Incarnation, NodeId
-from laminar.net.stream import ByteStream, SendBuffer, stalled_at
+from laminar.net.stream import SendBuffer, stalled_at
+from laminar.shuffle.fetch.connection import keepalive_of
+from laminar.shuffle.fetch.messages import Drop, Request, decode_drop, decode_request
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
-from laminar.shuffle.retained.connection import keepalive_of
-from laminar.shuffle.retained.messages import Drop, Request, decode_drop, decode_request
 from laminar.shuffle.retained.response import ResponseFrame
 from laminar.shuffle.retained.store import OutputStore
 from laminar.support.gil import GIL_MONITOR
@@ -45,6 +45,9 @@ _log = logging.getLogger(__name__)
 
 LOADS_MAX: Final = 4
 """The number of frames that may be read from disk, or compressed, at the same time."""
+
+FRAME_PIECES: Final = 4
+"""A frame has up to this multiple of ``target_frame_bytes``: usually a whole response."""
 
 FRAME_BYTES_MIN: Final = 16 << 10
 FREE_SHARE: Final = 4
@@ -70,7 +73,7 @@ class BlockServer:
         self._acceptor = acceptor
         self._config = config
         self._free_bytes = NetworkMemory.of(config).serve_bytes
-        self._frame_bytes = int(__import__("os").environ.get("FB", 2)) * config.piece_bytes
+        self._frame_bytes = FRAME_PIECES * config.piece_bytes
         self._level = Level.ZSTD if config.ipc_compression else Level.PLAIN
         self._readers: dict[_Reader, None] = {}
         self._rules: WeakValueDictionary[NodeId, CompressionRule] = WeakValueDictionary()
@@ -128,7 +131,9 @@ class BlockServer:
             turn.release()
 
         async with anyio.create_task_group() as responses, self._closing_on_error(reader):
-            await accepted.stream.send_vectored([accepted.prefaced(encode_frame(Kind.WELCOME, welcome))])
+            await accepted.stream.send_vectored(
+                [accepted.prefaced(encode_frame(Kind.WELCOME, welcome))]
+            )
             while True:
                 for frame in await receive_frames(accepted.stream, accepted.decoder):
                     if reader.rule is None:
@@ -177,7 +182,9 @@ class BlockServer:
         pieces, room_bytes, known = request.pieces, request.bytes_max, set(request.known_headers)
         is_last = False
         while not is_last:
-            frame_bytes = min(self._frame_bytes, max(FRAME_BYTES_MIN, self._free_bytes // FREE_SHARE))
+            frame_bytes = min(
+                self._frame_bytes, max(FRAME_BYTES_MIN, self._free_bytes // FREE_SHARE)
+            )
             selection = self._store.select(pieces, frame_bytes, known)
             pieces, used_bytes = selection.rest, min(selection.size_bytes, frame_bytes)
             level = self._level if rule is None else rule.choose(used_bytes, anyio.current_time())
@@ -191,7 +198,9 @@ class BlockServer:
                     frame.load(level, verifies=False)
                 size_bytes = sum([block.size_bytes for block in frame.blocks if block.stored_bytes])
                 self.served_bytes += size_bytes
-                is_last = bool(frame.lost) or (room_bytes := room_bytes - size_bytes) < 0 or not pieces
+                is_last = (
+                    bool(frame.lost) or (room_bytes := room_bytes - size_bytes) < 0 or not pieces
+                )
                 buffers = frame.buffers(Flag.MEASURE if rule else 0, is_last=is_last)
                 await self._send(reader, buffers, frame_bytes)
             finally:

@@ -21,6 +21,7 @@ from laminar.arrow.codec import ArrowData, empty_batch
 from laminar.errors import ConfigError
 from laminar.model import NodeId
 from laminar.net.tasks import leave
+from laminar.shuffle.fetch.holders import Holders
 from laminar.shuffle.offload import StoppableSteps, advance, clean_up, in_thread
 from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.receiver import ShuffleReceiver
@@ -28,7 +29,6 @@ from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.handle import Location, ShuffleOutput, as_handle_list
-from laminar.shuffle.retained.holders import Holders
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions, check_readable
 from laminar.shuffle.retained.output import Output, run_bytes

@@ -30,8 +30,8 @@ from laminar.arrow.buffer.usage import Usage
 from laminar.config.sizes import parse_size
 from laminar.errors import ClosedError
 from laminar.model import NodeId
+from laminar.shuffle.fetch.messages import SLICES_MAX, Piece
 from laminar.shuffle.retained.handle import Location
-from laminar.shuffle.retained.messages import SLICES_MAX, Piece
 from laminar.shuffle.retained.output import Output
 from laminar.shuffle.stored.client import StoreClient, StoreFolder, check_shuffle_name
 from laminar.shuffle.stored.output import StoredOutput
@@ -148,7 +148,10 @@ class OutputStore:
             elif start < stop and not lost:
                 for found in select(runs, ranges, start, stop - start, bytes_max):
                     if isinstance(found, BlockSlice):
-                        own, count = _new_bytes(found, counted, known_headers), found.stop - found.start
+                        own, count = (
+                            _new_bytes(found, counted, known_headers),
+                            found.stop - found.start,
+                        )
                     else:
                         own, count = found.size, found.rows.num_rows
                     if rows and ((own and size + own > bytes_max) or len(rows) == SLICES_MAX):

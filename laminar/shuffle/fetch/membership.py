@@ -54,6 +54,10 @@ class HolderMembership:
             incarnation = max(incarnation, self._absences[node].incarnation)
         self._record(node, _Absence(incarnation, self._now_s))
 
+    def reached(self, node: NodeId) -> None:
+        """Record a handshake with ``node``, which outweighs its absence."""
+        self._absences.pop(node, None)
+
     def _record(self, node: NodeId, absence: _Absence) -> None:
         self._absences.pop(node, None)
         self._absences[node] = absence

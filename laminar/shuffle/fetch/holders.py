@@ -1,4 +1,4 @@
-"""Makes calls to holders: pools the connections, repeats a call after a cut, and gives up.
+"""Makes calls to holders: repeats a call after a cut, and decides when to give up.
 
 Invariant: every call ends in one of three ways::
 
@@ -7,9 +7,6 @@ Invariant: every call ends in one of three ways::
                silent for ``busy_timeout_s``. That raises :class:`HolderLostError`.
     failed     Any other cause, such as another key or an invalid response, raises a
                ``RemoteError``, because writing the outputs again would not help.
-
-A connection has one call at a time, so no response waits for another. Each holder may have one
-connection. More, for calls at the same time, are limited for each holder and in all.
 """
 
 from __future__ import annotations
@@ -17,10 +14,10 @@ from __future__ import annotations
 import errno
 import logging
 import random
-from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from functools import partial
+from math import ceil
 from typing import Final
 
 import anyio
@@ -28,6 +25,7 @@ import anyio
 from laminar.config import ShuffleConfig
 from laminar.errors import (
     ClosedError,
+    ConfigError,
     HandshakeRefusedError,
     PeerUnreachableError,
     ProtocolError,
@@ -37,10 +35,11 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom, symptom_of
-from laminar.shuffle.retained.calls import Call
-from laminar.shuffle.retained.connection import Connection, keepalive_of
-from laminar.shuffle.retained.handle import Holder
-from laminar.shuffle.retained.membership import HolderMembership
+from laminar.shuffle.fetch.call import Call
+from laminar.shuffle.fetch.connection import Connection, keepalive_of
+from laminar.shuffle.fetch.membership import HolderMembership
+from laminar.shuffle.fetch.messages import invalid_data_error
+from laminar.shuffle.fetch.pool import Pool, Pools
 from laminar.support.backoff import backoff_s
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialler
@@ -48,14 +47,6 @@ from laminar.wire.keepalive import Keepalive, Verdict
 from laminar.wire.messages import Purpose
 
 _log = logging.getLogger(__name__)
-
-CONNECTIONS_PER_HOLDER_MAX: Final = 16
-EXTRA_CONNECTIONS_MAX: Final = 256
-"""The connections beyond the first one of each holder."""
-
-IDLE_S: Final = 60.0
-EXTRA_IDLE_S: Final = 10.0
-"""How long the last connection to a holder, and any other, stays open without a call."""
 
 SUSPICION_S: Final = 10.0
 """The time in which the membership suspects a dead node."""
@@ -72,39 +63,6 @@ class HolderLostError(Exception):
 
 
 @dataclass(slots=True, eq=False)
-class Pool:
-    """The connections to one holder. Any thread may call :meth:`take` and :meth:`release`."""
-
-    connections: dict[Connection, None] = field(default_factory=dict)
-    idle: deque[Connection] = field(default_factory=deque)
-    count: int = 0
-    """The connections that are open or being opened."""
-    waiting: deque[anyio.Event] = field(default_factory=deque)
-    responses: int = 0
-    address_number: int = 0
-    """Selects among the holder's addresses."""
-
-    def take(self) -> Connection | None:
-        """Claim an idle connection, if there is one."""
-        try:
-            connection = self.idle.pop()
-        except IndexError:
-            return None
-        connection.idle_s = 0.0
-        return connection
-
-    def release(self, connection: Connection) -> None:
-        """Return the connection of an answered call. :meth:`wake` must follow."""
-        self.responses += 1
-        self.idle.append(connection)
-
-    def wake(self) -> None:
-        """Let the next call that waits for a connection try again."""
-        if self.waiting:
-            self.waiting.popleft().set()
-
-
-@dataclass(slots=True, eq=False)
 class _Running:
     """A call that runs on the event loop."""
 
@@ -115,6 +73,11 @@ class _Running:
     error: Exception | None = None
     """Why the scope was cancelled."""
     keepalive: Keepalive | None = None
+    budget: DialBudget | None = None
+    """For the attempts since the holder last made :attr:`progress`."""
+    progress: tuple[int, int] = (0, 0)
+    failures: int = 0
+    failing_since: float = 0.0
     reads: int = 0
     silent_s: float = 0.0
 
@@ -135,15 +98,14 @@ class Holders:
         rng: random.Random,
     ) -> None:
         self.membership = HolderMembership(config.reconnect_timeout_s)
-        self.pools: dict[Holder, Pool] = {}
+        self.pools = Pools()
         self.tick_s = config.keepalive_interval_s / 4
         self._config, self._dialler, self._published, self._rng = config, dialler, published, rng
         self._running: dict[_Running, None] = {}
-        self._extra_count = 0
 
     async def run(self, call: Call, connection: Connection | None = None) -> None:
         """Complete ``call``, whose request may already be sent on a ``connection`` of its pool."""
-        pool = self.pools.setdefault(call.holder, Pool())
+        pool = self.pools.by_holder.setdefault(call.holder, Pool())
         running = _Running(call, pool, connection, anyio.CancelScope())
         self._running[running] = None
         try:
@@ -154,119 +116,87 @@ class Holders:
         finally:
             del self._running[running]
             running.error = None
-            self._disconnect(running)
+            self.pools.discard(pool, running.connection)
             pool.wake()
 
     async def _repeat(self, running: _Running) -> None:
-        call, pool, config = running.call, running.pool, self._config
-        budget, failures, invalid, began = DialBudget(config), 0, 0, anyio.current_time()
+        call, pool, invalid_responses = running.call, running.pool, 0
         while True:
-            progress, addresses, is_new = (call.rows, pool.responses), 1, False
+            is_sent, began = running.connection is not None, anyio.current_time()
+            connection = running.connection = running.connection or await self._connect(running)
+            is_new = not (is_sent or connection.reads)
             try:
-                connection = running.connection
-                if connection is None:
-                    if (connection := await self._idle_connection(pool)) is None:
-                        addresses, is_new = 2 if call.holder.addr else 1, True
-                        connection = await self._dial(call.holder, pool, budget)
-                    running.connection, running.keepalive = connection, None
-                    connected_at = anyio.current_time()
+                if not is_sent:
+                    running.keepalive, began = None, anyio.current_time()
                     await connection.send(call)
                 await connection.receive(call)
-            except (StreamError, RemoteError) as error:
-                was_connected = running.connection is not None
-                self._disconnect(running)
-                if was_connected and isinstance(error, ProtocolError):
-                    if (invalid := invalid + 1) == INVALID_RESPONSES_MAX:
+            except (ProtocolError, StreamError) as error:
+                running.connection = None
+                self.pools.discard(pool, connection)
+                if isinstance(error, ProtocolError):
+                    if (invalid_responses := invalid_responses + 1) == INVALID_RESPONSES_MAX:
                         raise _invalid_response_error(call.holder.node, error) from error
-                    continue
-                if progress != (call.rows, pool.responses):
-                    budget, failures, began = DialBudget(config), 0, anyio.current_time()
-                if was_connected and not is_new:
-                    self._close_idle(pool)  # they are probably as stale
-                    continue
-                if was_connected:
-                    budget.failed(anyio.current_time() - connected_at, silent=False)
-                failures += 1
-                pool.address_number += not was_connected
-                if failures < addresses and not was_connected:
-                    continue
-                if not was_connected:
-                    self._check_dial_failure(call, error)
-                if budget.exceeded_s is not None and not budget.allow_last_attempt():
-                    raise await self._give_up(running, error, began, was_connected) from error
-                pause_s = backoff_s(
-                    failures, config.backoff_initial_s, config.backoff_max_s, self._rng
-                )
-                budget.spend(pause_s := budget.within(pause_s))
-                await anyio.sleep(pause_s)
+                elif is_new:
+                    self._budget(running).failed(anyio.current_time() - began, silent=False)
+                    await self._back_off(running, error, has_answered=True)
+                else:
+                    self.pools.close_idle(pool)  # they are probably as stale
             else:
                 running.connection = None
                 pool.release(connection)
                 return
 
-    # -- connections -----------------------------------------------------------------------
-
-    async def _idle_connection(self, pool: Pool) -> Connection | None:
-        """Wait for an idle connection. Return ``None`` if the caller may open one instead."""
+    async def _connect(self, running: _Running) -> Connection:
+        """Get a connection. A failure counts only once each address of the holder was tried."""
         while True:
-            pool.waiting.append(event := anyio.Event())  # first: any thread may release one
+            for _ in range(2 if running.call.holder.addr and self._published else 1):
+                try:
+                    return await self.pools.connection(running.pool, partial(self._dial, running))
+                except RemoteError as error:
+                    failure = error
+                    running.pool.address_number += 1
+            self._check_dial_failure(running.call, failure)
+            await self._back_off(running, failure, has_answered=False)
+
+    async def _dial(self, running: _Running) -> Connection:
+        (node, handle_addr), budget, published = running.call.holder, self._budget(running), ""
+        if self._published is not None:
             try:
-                if (connection := pool.take()) is not None:
-                    return connection
-                has_room = self._extra_count < EXTRA_CONNECTIONS_MAX
-                if not pool.count or (has_room and pool.count < CONNECTIONS_PER_HOLDER_MAX):
-                    return None
-                await event.wait()
-            finally:
-                if not event.is_set():
-                    pool.waiting.remove(event)
+                with anyio.fail_after(self._config.dial_timeout_s):
+                    published = await self._published(node)
+            except Exception as error:
+                if not handle_addr:
+                    budget.failed(0, silent=False)
+                    raise PeerUnreachableError(f"cannot look up its address: {error!r}") from error
+        if not (addresses := [addr for addr in (published, handle_addr) if addr]):
+            raise ConfigError(f"this handle of 0.7.0 has no address of {node}: read it with a node")
+        addr = addresses[running.pool.address_number % len(addresses)]
+        dialled = await self._dialler().dial(node, addr, Purpose.FETCH, budget)
+        self.membership.reached(node)
+        return Connection(dialled.stream)
 
-    async def _dial(self, holder: Holder, pool: Pool, budget: DialBudget) -> Connection:
-        self._count(pool, 1)
-        try:
-            published = ""
-            if self._published is not None:
-                # If the lookup fails, the address in the handle may do.
-                with suppress(Exception), anyio.fail_after(self._config.dial_timeout_s):
-                    published = await self._published(holder.node)
-            addresses = [addr for addr in (published, holder.addr) if addr]
-            if not addresses:
-                budget.failed(0, silent=False)
-                raise PeerUnreachableError(f"{holder.node} is no member of this cluster")
-            addr = addresses[pool.address_number % len(addresses)]
-            dialled = await self._dialler().dial(holder.node, addr, Purpose.FETCH, budget)
-            pool.connections[connection := Connection(dialled.stream)] = None
-            return connection
-        except BaseException:
-            self._count(pool, -1)
-            raise
+    def _budget(self, running: _Running) -> DialBudget:
+        """Return the time that is left. Rows for this call, or for any other, renew it."""
+        progress = running.call.rows, running.pool.responses
+        if running.budget is None or progress != running.progress:
+            running.budget, running.progress = DialBudget(self._config), progress
+            running.failures, running.failing_since = 0, anyio.current_time()
+        return running.budget
 
-    def _count(self, pool: Pool, change: int) -> None:
-        self._extra_count += max(0, pool.count + change - 1) - max(0, pool.count - 1)
-        pool.count += change
-        if change < 0:
-            pool.wake()
-
-    def _disconnect(self, running: _Running) -> None:
-        if (connection := running.connection) is not None:
-            running.connection = None
-            self.discard(running.pool, connection)
-
-    def discard(self, pool: Pool, connection: Connection) -> None:
-        """Close a connection that is not idle. Idempotent."""
-        if connection in pool.connections:
-            del pool.connections[connection]
-            connection.stream.close()
-            self._count(pool, -1)
-
-    def _close_idle(self, pool: Pool) -> None:
-        while (connection := pool.take()) is not None:
-            self.discard(pool, connection)
+    async def _back_off(self, running: _Running, cause: Exception, *, has_answered: bool) -> None:
+        budget, config = self._budget(running), self._config
+        if budget.exceeded_s is not None and not budget.allow_last_attempt():
+            raise await self._give_up(running, cause, has_answered=has_answered) from cause
+        limits = config.backoff_initial_s, config.backoff_max_s
+        pause_s = budget.within(backoff_s(running.failures, *limits, self._rng))
+        budget.spend(pause_s)
+        running.failures += 1
+        await anyio.sleep(pause_s)
 
     def close(self) -> None:
         """Close the idle connections, and fail the running calls."""
-        for pool in self.pools.values():
-            self._close_idle(pool)
+        for pool in self.pools.by_holder.values():
+            self.pools.close_idle(pool)
         for running in self._running:
             running.end(ClosedError("the node was closed during this call"))
 
@@ -294,12 +224,13 @@ class Holders:
             raise HandshakeRefusedError(f"cannot read from {node}: {detail}", peer=node) from error
 
     async def _give_up(
-        self, running: _Running, cause: Exception, began: float, has_answered: bool
+        self, running: _Running, cause: Exception, *, has_answered: bool
     ) -> Exception:
         """Decide whether the holder is lost. The calls that wait for it end in the same way."""
-        node, membership = running.call.holder.node, self.membership
-        while membership.is_alive(node) and anyio.current_time() < began + SUSPICION_S:
-            await anyio.sleep(self.tick_s)
+        node, membership, began = running.call.holder.node, self.membership, running.failing_since
+        for _ in range(ceil((began + SUSPICION_S - anyio.current_time()) / self.tick_s)):
+            if membership.is_alive(node):
+                await anyio.sleep(self.tick_s)
         why = f"after {anyio.current_time() - began:.0f} s of trying: {cause}"
         error: Exception = HolderLostError(f"{node} is unreachable {why}")
         if has_answered or membership.is_alive(node) or _is_local_fault(cause):
@@ -312,28 +243,12 @@ class Holders:
         return error
 
     def check(self) -> None:
-        """Call this once per ``tick_s``. Ticks do not blame a holder for a pause of this process."""
+        """Call this once per ``tick_s``. With ticks, a pause of this process blames no holder."""
         self.membership.advance(self.tick_s)
         for running in self._running:
             self._check_call(running)
         busy = {each for running in self._running for each in (running.pool, running.connection)}
-        for holder, pool in list(self.pools.items()):
-            for connection in [each for each in pool.connections if each not in busy]:
-                self._check_unused(pool, connection)
-            pool.wake()  # the limit for all holders may have room again
-            if not pool.count and pool not in busy:
-                del self.pools[holder]
-
-    def _check_unused(self, pool: Pool, connection: Connection) -> None:
-        connection.idle_s += self.tick_s
-        limit_s = EXTRA_IDLE_S if pool.count > 1 else IDLE_S
-        if connection.idle_s >= limit_s:
-            try:
-                pool.idle.remove(connection)
-            except ValueError:  # a thread has just taken it, or has lost it in an interrupt
-                if connection.idle_s < 2 * limit_s:
-                    return
-            self.discard(pool, connection)
+        self.pools.expire(self.tick_s, busy)
 
     def _check_call(self, running: _Running) -> None:
         config, call, connection = self._config, running.call, running.connection
@@ -366,7 +281,7 @@ class Holders:
 
 def _invalid_response_error(node: NodeId, error: ProtocolError) -> ProtocolError:
     if error.reason == "arrow":
-        return ProtocolError(error.reason, error.detail, peer=node)
+        return invalid_data_error(f"an output on {node}", error, node)
     detail = f"{node} sent an invalid response ({error.detail}): see its log, and check the network"
     return ProtocolError(error.reason, detail, peer=node)
 

@@ -19,9 +19,9 @@ from laminar.net.stream import ByteStream
 from laminar.net.tcp import PROBE_S
 from laminar.net.tls import observe_reads
 from laminar.shuffle.compression.link_meter import LinkMeter
+from laminar.shuffle.fetch.call import Call
+from laminar.shuffle.fetch.messages import ANSWER_BYTES_MAX, decode_answer
 from laminar.shuffle.offload import offload
-from laminar.shuffle.retained.calls import Call, check_size
-from laminar.shuffle.retained.messages import ANSWER_BYTES_MAX, decode_answer
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
 from laminar.wire.keepalive import Keepalive
@@ -84,7 +84,7 @@ class Connection:
     def _begin_frame(self, call: Call, length: int, kind: int, flags: int, size: int) -> None:
         if kind not in (Kind.BLOCKS, Kind.CLOSE) or not 0 < length <= ANSWER_BYTES_MAX:
             raise ProtocolError("fetch", f"a frame of kind {kind} with {length:,} bytes")
-        check_size(call, size)
+        call.check_size(size)
         self._frame = pa.allocate_buffer(size + length)
         self._rest = memoryview(self._frame).cast("B")
         if flags & Flag.MEASURE and self.meter is None:

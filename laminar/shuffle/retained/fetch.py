@@ -1,51 +1,16 @@
-"""The calls that a reader makes to a holder: a fetch or a drop. Pure.
-
-Invariant: a call can be repeated at any point. A fetch then asks only for the rows that it lacks.
-"""
+"""The call that fetches parts of a read. After a cut, it asks only for the rows it lacks. Pure."""
 
 from __future__ import annotations
-
-from typing import Final
 
 import pyarrow as pa
 
 from laminar.arrow import codec
-from laminar.arrow.buffer.blocks import Block
 from laminar.errors import LaminarError, ProtocolError
+from laminar.shuffle.fetch.call import Call
+from laminar.shuffle.fetch.messages import Answer, Piece, Request, encode, slices_of, without_rows
 from laminar.shuffle.retained.decoder import RowDecoder, Rows
-from laminar.shuffle.retained.handle import Holder
-from laminar.shuffle.retained.messages import Answer, Drop, Piece, Request, encode, slices_of, without_rows
-from laminar.shuffle.retained.parts import Losses, Part
-from laminar.wire import control
+from laminar.shuffle.retained.parts import Part
 from laminar.wire.frames import Kind, encode_frame
-
-FRAME_BYTES_MAX: Final = 64 << 20
-"""A larger frame needs outputs of a similar size."""
-
-
-class Call:
-    """A ``drop`` for the process ``holder``, whose handles have this ``incarnation``."""
-
-    rows = 0
-    """The rows that have arrived."""
-
-    def __init__(self, holder: Holder, incarnation: int, drop: Drop) -> None:
-        self.holder, self.incarnation, self._drop = holder, incarnation, drop
-
-    def is_wanted(self) -> bool:
-        """Return whether anybody still needs the response."""
-        return True
-
-    def request(self) -> bytes:
-        """Encode the frame that starts an attempt."""
-        return encode_frame(Kind.DROP, encode(self._drop))
-
-    def stored_bytes(self) -> int:
-        """Return the size of the outputs that the response is about."""
-        return 0
-
-    def on_frame(self, answer: Answer, content: pa.Buffer) -> None:
-        """Take the next frame of the response. Raises ``ProtocolError``."""
 
 
 class Fetch(Call):
@@ -83,7 +48,7 @@ class Fetch(Call):
 
     def on_frame(self, answer: Answer, content: pa.Buffer) -> None:
         size_bytes = sum([size for stored_bytes, size, _, _ in answer.blocks if stored_bytes])
-        check_size(self, size_bytes)
+        self.check_size(size_bytes)
         slices = slices_of(answer, content, self._headers)
         rows = self.rows + sum([stop - start for _, _, start, stop in slices])
         is_empty = not slices and not (answer.is_last and (answer.lost or rows == self._rows_max))
@@ -118,9 +83,3 @@ class Fetch(Call):
                 part.resolve([], 0, {self.holder: cause})
             else:
                 part.fail(cause)
-
-
-def check_size(call: Call, size_bytes: int) -> None:
-    """Raise ``ProtocolError`` unless a frame of the response to ``call`` can have this size."""
-    if size_bytes > FRAME_BYTES_MAX and size_bytes > FRAME_BYTES_MAX + 2 * call.stored_bytes():
-        raise ProtocolError("fetch", f"blocks of {size_bytes:,} bytes")

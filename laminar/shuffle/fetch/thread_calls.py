@@ -2,9 +2,9 @@
 
 That spares a hand-over between threads for each request and response. It covers only the usual
 case: a connection is idle, and the response arrives soon after the consumer has reached its rows.
-The event loop takes over a fetch that is slow or cut, or whose consumer has paused.
+The event loop takes over a call that is slow or cut, or whose consumer has paused.
 
-Invariant: one thread at a time uses a connection. Removing it from ``Pool.idle``, or its fetch from
+Invariant: one thread at a time uses a connection. Removing it from ``Pool.idle``, or its call from
 the unreceived ones, claims it. An interrupt at any line costs at most that connection.
 """
 
@@ -19,10 +19,9 @@ import anyio
 
 from laminar.errors import LaminarError
 from laminar.net.blocking import close_blocking, run_blocking
-from laminar.shuffle.retained.calls import Fetch
-from laminar.shuffle.retained.connection import Connection
-from laminar.shuffle.retained.holders import Holders, Pool
-from laminar.shuffle.retained.read import Post
+from laminar.shuffle.fetch.call import Call, Post
+from laminar.shuffle.fetch.connection import Connection
+from laminar.shuffle.fetch.pool import Pool, Pools
 from laminar.support.interrupts import WAIT_S, passes_interrupts
 
 TAKE_OVER_S: Final = 0.05
@@ -37,50 +36,52 @@ class _Sent(NamedTuple):
     at: float
 
 
-class ThreadFetches:
-    """``start`` runs a task, such as ``fetch``, which completes a fetch on the event loop."""
+class ThreadCalls:
+    """``start`` runs a task, such as ``run``, which completes a call on the event loop."""
 
     def __init__(
         self,
-        holders: Holders,
+        pools: Pools,
         start: Callable[..., None],
-        fetch: Callable[[Fetch, Connection | None], Coroutine[Any, Any, None]],
+        run: Callable[[Any, Connection | None], Coroutine[Any, Any, None]],
     ) -> None:
-        self._holders, self._start, self._fetch = holders, start, fetch
-        self._unreceived: dict[Fetch, _Sent] = {}
+        self._pools, self._start, self._run = pools, start, run
+        self._unreceived: dict[Call, _Sent] = {}
         self._is_watching = self._closed = False
 
-    def send(self, fetch: Fetch, post: Post) -> bool:
+    def send(self, call: Call, post: Post) -> bool:
         """Send the request on an idle connection, and return whether that was possible."""
-        pool, connection = self._holders.pools.get(fetch.holder), None
+        pool, connection = self._pools.by_holder.get(call.holder), None
         if pool is None:
             return False
         try:
             connection = pool.take()
             if connection is None or not _run_blocking(
-                connection.stream, partial(connection.send, fetch), WAIT_S
+                connection.stream, partial(connection.send, call), WAIT_S
             ):
                 return False
-            self._unreceived[fetch], connection = _Sent(pool, connection, time.monotonic()), None
+            self._unreceived[call], connection = _Sent(pool, connection, time.monotonic()), None
         except LaminarError:  # the event loop repeats the request, and reports what persists
             return False
         finally:
             if connection is not None:
-                self._give_back(connection, partial(self._holders.discard, pool, connection), post)
+                self._give_back(connection, partial(self._pools.discard, pool, connection), post)
         if not self._is_watching:
             self._is_watching = True
             post(partial(self._start, self._watch))
         return True
 
-    def receive(self, fetch: Fetch, post: Post) -> bool:
+    def receive(self, call: Call, post: Post) -> bool:
         """Return whether this call has received the response. Otherwise the event loop does."""
         sent, is_intact = None, False
         try:
-            if (sent := self._unreceived.pop(fetch, None)) is None:
+            if (sent := self._unreceived.pop(call, None)) is None:
                 return False
             pool, connection, _ = sent
-            receive = partial(connection.receive, fetch, time.monotonic)
-            if not _run_blocking(connection.stream, receive, WAIT_S, fills=connection.meter is None):
+            receive = partial(connection.receive, call, time.monotonic)
+            if not _run_blocking(
+                connection.stream, receive, WAIT_S, fills=connection.meter is None
+            ):
                 is_intact = True
                 return False
             sent = None
@@ -89,7 +90,7 @@ class ThreadFetches:
             return False
         finally:
             if sent is not None:
-                resume = partial(self._resume, fetch, sent, is_intact=is_intact)
+                resume = partial(self._resume, call, sent, is_intact=is_intact)
                 self._give_back(sent.connection, resume, post)
         if pool.waiting or self._closed:
             self._give_back(connection, pool.wake, post)
@@ -103,12 +104,12 @@ class ThreadFetches:
 
     # -- on the event loop -----------------------------------------------------------------
 
-    def _resume(self, fetch: Fetch, sent: _Sent, *, is_intact: bool) -> None:
-        is_wanted = fetch.is_wanted() and not self._closed
+    def _resume(self, call: Call, sent: _Sent, *, is_intact: bool) -> None:
+        is_wanted = call.is_wanted() and not self._closed
         if not (is_intact and is_wanted):
-            self._holders.discard(sent.pool, sent.connection)
+            self._pools.discard(sent.pool, sent.connection)
         if is_wanted:
-            self._start(self._fetch, fetch, sent.connection if is_intact else None)
+            self._start(self._run, call, sent.connection if is_intact else None)
 
     async def _watch(self) -> None:
         while True:
@@ -122,9 +123,11 @@ class ThreadFetches:
     def take_over(self) -> None:
         """Receive the responses that have waited too long for their consumers."""
         sent_before = time.monotonic() - TAKE_OVER_S
-        for fetch, sent in self._unreceived.copy().items():
-            if (self._closed or sent.at <= sent_before) and self._unreceived.pop(fetch, None) is not None:
-                self._resume(fetch, sent, is_intact=True)
+        for call, sent in self._unreceived.copy().items():
+            if (self._closed or sent.at <= sent_before) and self._unreceived.pop(
+                call, None
+            ) is not None:
+                self._resume(call, sent, is_intact=True)
 
     def close(self) -> None:
         """Close the connections of the unreceived responses."""

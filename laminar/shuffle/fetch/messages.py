@@ -65,7 +65,9 @@ class Drop(Struct, frozen=True, array_like=True):
 class Answer(Struct, frozen=True, array_like=True):
     """The body of a BLOCKS frame."""
 
-    blocks: Annotated[list[tuple[Unsigned, Positive, Unsigned, Unsigned]], Meta(max_length=2 * SLICES_MAX)]
+    blocks: Annotated[
+        list[tuple[Unsigned, Positive, Unsigned, Unsigned]], Meta(max_length=2 * SLICES_MAX)
+    ]
     """(stored bytes, uncompressed bytes, checksum, rows). A known header has no stored bytes."""
     slices: Annotated[
         list[tuple[Positive, Unsigned, Unsigned, Positive]], Meta(max_length=SLICES_MAX)
@@ -118,7 +120,9 @@ def slices_of(answer: Answer, content: pa.Buffer, headers: dict[int, Block]) -> 
             continue
         if offset + stored_bytes > content.size or not 0 < stored_bytes <= size:
             raise ProtocolError("fetch", f"a block of {stored_bytes:,} and {size:,} bytes")
-        blocks.append(tuple.__new__(Block, (content, offset, stored_bytes, size, checksum, rows, 0)))
+        blocks.append(
+            tuple.__new__(Block, (content, offset, stored_bytes, size, checksum, rows, 0))
+        )
         if rows == 0:
             headers[checksum] = blocks[-1]
         offset += stored_bytes + -stored_bytes % ALIGNMENT
@@ -138,3 +142,13 @@ def without_rows(pieces: list[Piece], count: int) -> list[Piece]:
             return [(output, ranges, start + count, stop), *pieces[number + 1 :]]
         count -= stop - start
     return []
+
+
+def invalid_data_error(subject: str, error: ProtocolError, peer: str) -> ProtocolError:
+    """Not a loss: the checksum matched, so a rerun would write the same block."""
+    return ProtocolError(
+        error.reason,
+        f"{subject} was written with invalid Arrow data ({error.detail}): correct those values, or "
+        "skip their validation with ShuffleConfig(validate='layout')",
+        peer=peer,
+    )
