@@ -18,8 +18,8 @@ def read(node, outputs, partitions):
     return node.read_shuffle(outputs, partitions).read_all()
 
 
-def copy(node, output):
-    return node.copy_output(output)
+def read_own(node):
+    return read(node, node.list_outputs(), None)
 
 
 def drop_outputs(node, outputs):

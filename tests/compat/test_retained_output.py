@@ -1,20 +1,18 @@
-"""The handles of every release open, and retained output passes to and from the previous one."""
+"""The handles of every release open, and a holder of the previous one is refused."""
 
 import pickle
 import subprocess
 from contextlib import contextmanager
 
-import numpy as np
 import pyarrow as pa
 import pytest
 
-from laminar import OutputLostError, RemoteError
+from laminar import ConfigError, OutputLostError, RemoteError, read_shuffle
 from tests.compat import archives, retaining_peer
 from tests.compat.programs import EVENTS, ROWS
 from tests.compat.releases import PREVIOUS_RELEASE, RELEASES, release
 from tests.shuffle.retained.nodes import member
 
-PARTITIONS = 8
 RETAINING_RELEASES = RELEASES[RELEASES.index("ce2ebc5") :]
 MERGING_RELEASES = RELEASES[RELEASES.index("6048c75") :]
 
@@ -74,62 +72,14 @@ def nodes_with(commit):
                 peer.kill()
 
 
-@pytest.fixture(scope="module")
-def nodes():
-    with nodes_with(PREVIOUS_RELEASE) as calls:
-        yield calls
-
-
-def batch_of(ids):
-    """Each batch has its own dictionary, and views that are null, inline and out of line."""
-    categories = [f"category {number // 20}" if number % 11 else None for number in ids]
-    texts = [f"text {number}" * (number % 30) if number % 13 else None for number in ids]
-    return pa.record_batch(
-        {
-            "id": ids,
-            "category": pa.array(categories).dictionary_encode(),
-            "text": pa.array(texts, pa.string_view()),
-        }
-    )
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("spilled", [False, True])
-@pytest.mark.parametrize(("writer", "reader"), [("old", "new"), ("new", "old")])
-def test_nodes_read_and_copy_the_output_of_another_release(
-    nodes, writer, reader, spilled, tmp_path
-):
-    rows = pa.Table.from_batches(batch_of(range(start, start + 8000)) for start in (0, 8000))
-    options = {"partition": np.arange(len(rows)) % PARTITIONS, "partitions": PARTITIONS}
-    if spilled:
-        options |= {"memory_limit": "1MiB", "spill_dir": str(tmp_path)}
-    output, readers_output = (nodes[name]("write", rows, options) for name in (writer, reader))
-    written = rows.to_pylist()
-
-    def check(found, partitions):
-        assert found.schema == rows.schema
-        expected = [row for partition in partitions for row in written[partition::PARTITIONS]]
-        assert found.to_pylist() == expected
-
-    check(nodes[reader]("read", output, None), range(PARTITIONS))
-    check(nodes[reader]("read", [output.select([2, 5]), readers_output], [5, 2]), [5, 2, 5, 2])
-    check(nodes[writer]("read", nodes[reader]("copy", output), [7]), [7])
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("holder", "caller"), [("old", "new"), ("new", "old")])
-def test_a_node_drops_the_output_of_another_release(nodes, holder, caller):
-    output = nodes[holder]("write", pa.table({"id": [1]}), {})
-    nodes[caller]("drop_outputs", output)
-    with pytest.raises(OutputLostError):
-        nodes["new"]("read", output, None)
-
-
-@pytest.mark.slow
-def test_a_remote_drop_names_a_holder_whose_release_ignores_it():
-    with nodes_with("5e09574") as nodes:
+def test_a_holder_of_the_previous_release_is_named_and_loses_nothing():
+    with nodes_with(PREVIOUS_RELEASE) as nodes:
         output = nodes["old"]("write", pa.table({"id": [1]}), {})
-        for call in [("drop_outputs", output), ("drop_everywhere",)]:
-            with pytest.raises(RemoteError, match="old runs a release before"):
+        for call in [("read", output, None), ("drop_outputs", output), ("drop_everywhere",)]:
+            with pytest.raises(RemoteError, match=r"0\.7\.0 or older: upgrade") as caught:
                 nodes["new"](*call)
-        assert len(nodes["new"]("read", output, None)) == 1
+            assert not isinstance(caught.value, OutputLostError)
+        with pytest.raises(ConfigError, match="read it with a node"):
+            read_shuffle(output).read_all()
+        assert nodes["old"]("read_own") == pa.table({"id": [1]})

@@ -6,6 +6,7 @@ Virtual time passes only when every task is blocked, so a sleep ends when nothin
 import copy
 import pickle
 from dataclasses import replace
+from unittest.mock import patch
 
 import anyio
 import numpy as np
@@ -159,7 +160,9 @@ async def test_a_holder_stays_within_its_budget_with_stalled_readers(world):
     peers, holder = await world.start(40), await world.retained("hub")
     output = await holder.write("s", fresh(8 * MIB), WriteOptions(memory_limit=0))
     readers = [await world.retained(peer) for peer in peers]
-    for peer in peers:
+    small = await holder.write("s", fresh(KIB), WriteOptions())
+    for peer, reader in zip(peers, readers, strict=True):
+        await reader.read(ReadOptions.of(small)).read_all()  # so that it has a connection
         world.network.cut("hub", peer, one_way=True)
     with retained_bytes() as retained:
         reads = [reader.read(ReadOptions.of(output)) for reader in readers]
@@ -184,6 +187,6 @@ async def test_reads_prefetch_within_the_budget_in_few_requests(world):
         assert len(await reads[9].read_all()) == 200 * KIB
         del reads
         assert retained() < BUDGET / 12
-    requests = world.senders["hub"].progress(peer, "laminar:fetch")[0]
-    await reader.read(ReadOptions.of(outputs)).read_all()
-    assert world.senders["hub"].progress(peer, "laminar:fetch")[0] - requests < 40
+    with patch.object(holder._server, "_respond", wraps=holder._server._respond) as respond:
+        await reader.read(ReadOptions.of(outputs)).read_all()
+    assert respond.call_count < 40

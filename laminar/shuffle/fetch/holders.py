@@ -77,6 +77,8 @@ class _Running:
     """For the attempts since the holder last made :attr:`progress`."""
     progress: tuple[int, int] = (0, 0)
     failures: int = 0
+    dials: int = 0
+    addresses: int = 1
     failing_since: float = 0.0
     reads: int = 0
     silent_s: float = 0.0
@@ -148,15 +150,15 @@ class Holders:
 
     async def _connect(self, running: _Running) -> Connection:
         """Get a connection. A failure counts only once each address of the holder was tried."""
+        running.dials = 0
         while True:
-            for _ in range(2 if running.call.holder.addr and self._published else 1):
-                try:
-                    return await self.pools.connection(running.pool, partial(self._dial, running))
-                except RemoteError as error:
-                    failure = error
-                    running.pool.address_number += 1
-            self._check_dial_failure(running.call, failure)
-            await self._back_off(running, failure, has_answered=False)
+            try:
+                return await self.pools.connection(running.pool, partial(self._dial, running))
+            except RemoteError as error:
+                running.dials += 1
+                if running.dials >= running.addresses:
+                    self._check_dial_failure(running.call, error)
+                    await self._back_off(running, error, has_answered=False)
 
     async def _dial(self, running: _Running) -> Connection:
         (node, handle_addr), budget, published = running.call.holder, self._budget(running), ""
@@ -168,10 +170,12 @@ class Holders:
                 if not handle_addr:
                     budget.failed(0, silent=False)
                     raise PeerUnreachableError(f"cannot look up its address: {error!r}") from error
-        if not (addresses := [addr for addr in (published, handle_addr) if addr]):
+        if not (addresses := [addr for addr in dict.fromkeys([published, handle_addr]) if addr]):
             raise ConfigError(f"this handle of 0.7.0 has no address of {node}: read it with a node")
-        addr = addresses[running.pool.address_number % len(addresses)]
+        addresses.sort(key=lambda addr: addr != running.pool.addr)
+        addr, running.addresses = addresses[running.dials % len(addresses)], len(addresses)
         dialled = await self._dialler().dial(node, addr, Purpose.FETCH, budget)
+        running.pool.addr = addr
         self.membership.reached(node)
         return Connection(dialled.stream)
 
@@ -185,13 +189,13 @@ class Holders:
 
     async def _back_off(self, running: _Running, cause: Exception, *, has_answered: bool) -> None:
         budget, config = self._budget(running), self._config
-        if budget.exceeded_s is not None and not budget.allow_last_attempt():
-            raise await self._give_up(running, cause, has_answered=has_answered) from cause
         limits = config.backoff_initial_s, config.backoff_max_s
         pause_s = budget.within(backoff_s(running.failures, *limits, self._rng))
         budget.spend(pause_s)
         running.failures += 1
         await anyio.sleep(pause_s)
+        if budget.exceeded_s is not None and not budget.allow_last_attempt():
+            raise await self._give_up(running, cause, has_answered=has_answered) from cause
 
     def close(self) -> None:
         """Close the idle connections, and fail the running calls."""

@@ -27,6 +27,7 @@ T = TypeVar("T")
 PIECES_MAX: Final = 1024
 PARTITIONS_MAX: Final = 4096
 KNOWN_HEADERS_MAX: Final = 256
+REPEATS_MAX: Final = 16
 
 # The limits of one frame of a response.
 SLICES_MAX: Final = 4096
@@ -50,8 +51,9 @@ class Request(Struct, frozen=True, array_like=True):
     """The response ends with the frame that exceeds this total size."""
     known_headers: Annotated[tuple[Unsigned, ...], Meta(max_length=KNOWN_HEADERS_MAX)] = ()
     """The checksums of headers that the reader has."""
-    verifies: bool = False
-    """Whether the holder verifies its blocks, to tell a damaged disk from a damaged response."""
+    repeats: Annotated[int, Meta(ge=0, le=REPEATS_MAX)] = 0
+    """The earlier attempts. Each halves the frames, so that a link that often breaks delivers some.
+    After any, the holder verifies its blocks, to tell a damaged disk from a damaged response."""
 
 
 class Drop(Struct, frozen=True, array_like=True):

@@ -35,8 +35,8 @@ class Pool:
     """The connections that are open or being opened."""
     waiting: deque[anyio.Event] = field(default_factory=deque)
     responses: int = 0
-    address_number: int = 0
-    """Selects among the holder's addresses."""
+    addr: str = ""
+    """The address of the latest connection."""
 
     def take(self) -> Connection | None:
         """Claim an idle connection, if there is one."""

@@ -7,7 +7,15 @@ import pyarrow as pa
 from laminar.arrow import codec
 from laminar.errors import LaminarError, ProtocolError
 from laminar.shuffle.fetch.call import Call
-from laminar.shuffle.fetch.messages import Answer, Piece, Request, encode, slices_of, without_rows
+from laminar.shuffle.fetch.messages import (
+    REPEATS_MAX,
+    Answer,
+    Piece,
+    Request,
+    encode,
+    slices_of,
+    without_rows,
+)
 from laminar.shuffle.retained.decoder import RowDecoder, Rows
 from laminar.shuffle.retained.parts import Part
 from laminar.wire.frames import Kind, encode_frame
@@ -19,7 +27,7 @@ class Fetch(Call):
     def __init__(self, parts: list[Part], decoder: RowDecoder) -> None:
         first = parts[0].outputs[0]
         self.holder, self.incarnation = first._holder, first._location.incarnation
-        self.size_bytes = self._rows_max = self._bytes_max = self._attempts = 0
+        self.size_bytes = self._rows_max = self._bytes_max = self._repeats = 0
         """The size of the blocks that have arrived, before compression."""
         self._parts, self._decoder = parts, decoder
         self._blocks = decoder.for_blocks_of(first)
@@ -39,8 +47,8 @@ class Fetch(Call):
         self._headers = {key: header.block for key, header in known.items()} if known else {}
         pieces = without_rows(self._pieces, self.rows) if self.rows else self._pieces
         room_bytes = max(0, self._bytes_max - self.size_bytes)
-        self._attempts += 1
-        request = Request(pieces, room_bytes, tuple(known), verifies=self._attempts > 1)
+        request = Request(pieces, room_bytes, tuple(known), self._repeats)
+        self._repeats = min(self._repeats + 1, REPEATS_MAX)
         return encode_frame(Kind.FETCH, encode(request))
 
     def stored_bytes(self) -> int:

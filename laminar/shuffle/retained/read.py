@@ -13,6 +13,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
+from typing import cast
 
 import pyarrow as pa
 
@@ -113,7 +114,8 @@ class Read:
                 break
             while answer and decoded_bytes < DECODED_BYTES:
                 rows.append(first := answer.pop(0))
-                decoded_bytes += first.size_bytes if isinstance(first, Undecoded) else 0
+                # Local rows do not wait here, because a spill would not free them.
+                decoded_bytes += cast("Undecoded", first).size_bytes if part.stored_rows else 0
             if answer:
                 break
             part.answer, part.is_requested = None, False

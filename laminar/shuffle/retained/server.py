@@ -49,6 +49,7 @@ LOADS_MAX: Final = 4
 FRAME_PIECES: Final = 4
 """A frame has up to this multiple of ``target_frame_bytes``: usually a whole response."""
 
+MEASURED_BYTES: Final = 256 << 10
 FRAME_BYTES_MIN: Final = 16 << 10
 FREE_SHARE: Final = 4
 """A frame takes at most this fraction of the memory that the other frames have left."""
@@ -62,6 +63,7 @@ class _Reader:
     keepalive: Keepalive
     rule: CompressionRule | None
     age_s: float = 0.0
+    sent_bytes: int = 0
 
 
 class BlockServer:
@@ -182,29 +184,35 @@ class BlockServer:
         pieces, room_bytes, known = request.pieces, request.bytes_max, set(request.known_headers)
         is_last = False
         while not is_last:
-            frame_bytes = min(
-                self._frame_bytes, max(FRAME_BYTES_MIN, self._free_bytes // FREE_SHARE)
-            )
+            share_bytes = max(FRAME_BYTES_MIN, self._free_bytes // FREE_SHARE)
+            frame_bytes = min(share_bytes, self._frame_bytes_for(reader, request.repeats))
             selection = self._store.select(pieces, frame_bytes, known)
-            pieces, used_bytes = selection.rest, min(selection.size_bytes, frame_bytes)
+            pieces, used_bytes = selection.rest, min(selection.size_bytes, share_bytes)
             level = self._level if rule is None else rule.choose(used_bytes, anyio.current_time())
-            frame = ResponseFrame(selection, known, frame_bytes)
+            frame = ResponseFrame(selection, known, share_bytes)
             del selection
             self._free_bytes -= used_bytes
             try:
-                if level or request.verifies or not frame.read_spilled(wait=False):
-                    await self._load_in_thread(frame, level, rule, verifies=request.verifies)
+                if level or request.repeats or not frame.read_spilled(wait=False):
+                    await self._load_in_thread(frame, level, rule, verifies=request.repeats > 0)
                 else:
                     frame.load(level, verifies=False)
                 size_bytes = sum([block.size_bytes for block in frame.blocks if block.stored_bytes])
                 self.served_bytes += size_bytes
+                reader.sent_bytes += size_bytes
                 is_last = (
                     bool(frame.lost) or (room_bytes := room_bytes - size_bytes) < 0 or not pieces
                 )
                 buffers = frame.buffers(Flag.MEASURE if rule else 0, is_last=is_last)
-                await self._send(reader, buffers, frame_bytes)
+                await self._send(reader, buffers, share_bytes)
             finally:
                 self._free_bytes += used_bytes
+
+    def _frame_bytes_for(self, reader: _Reader, repeats: int) -> int:
+        size = self._frame_bytes >> repeats
+        if reader.rule is not None:  # a frame has one level, and a new link is not yet measured
+            size = min(size, MEASURED_BYTES + reader.sent_bytes // 8)
+        return max(size, min(self._frame_bytes, FRAME_BYTES_MIN))
 
     async def _load_in_thread(
         self, frame: ResponseFrame, level: Level, rule: CompressionRule | None, *, verifies: bool

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from threading import Lock
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from laminar.arrow.buffer.blocks import BlockSlice, Found, Run, select
@@ -36,6 +36,9 @@ from laminar.shuffle.retained.output import Output
 from laminar.shuffle.stored.client import StoreClient, StoreFolder, check_shuffle_name
 from laminar.shuffle.stored.output import StoredOutput
 
+LOADED_TO_SENT_MAX: Final = 8
+"""The blocks that are loaded for their excerpts have at most this multiple of a frame's size."""
+
 _Index: TypeAlias = dict[str, dict[bytes, Output]]
 """Maps a shuffle name or an owner to its outputs, by id."""
 
@@ -54,7 +57,7 @@ class Selection(NamedTuple):
 
     rows: list[tuple[Output, Found]]
     size_bytes: int
-    """The size of their blocks."""
+    """Their estimated size."""
     rest: list[Piece]
     lost: dict[bytes, str]
     """Why outputs cannot be read. The rows end at the first of them."""
@@ -154,7 +157,7 @@ class OutputStore:
                         )
                     else:
                         own, count = found.size, found.rows.num_rows
-                    if rows and ((own and size + own > bytes_max) or len(rows) == SLICES_MAX):
+                    if rows and (size + own > bytes_max or len(rows) == SLICES_MAX):
                         rest = [(output_id, ranges, start, stop), *pieces[number + 1 :]]
                         return Selection(rows, size, rest, lost)
                     rows.append((output, found))
@@ -227,10 +230,13 @@ class OutputStore:
 
 
 def _new_bytes(found: BlockSlice, counted: set[tuple[int, int]], known: Container[int]) -> int:
-    """The size of the block and its header, each of which is sent once for all their slices."""
-    sizes = {found.block.identity: found.block.size_bytes}
-    if found.header is not None and found.header.checksum not in known:
-        sizes[found.header.content] = found.header.size_bytes
-    size = sum([size for key, size in sizes.items() if key not in counted])
-    counted.update(sizes)
+    """What a slice adds to a frame: its rows, and at first its header and a share of its block."""
+    block, header, start, stop = found
+    size = block.size_bytes * (stop - start) // block.rows
+    if block.identity not in counted:
+        counted.add(block.identity)
+        size = max(size, block.size_bytes // LOADED_TO_SENT_MAX)
+    if header is not None and header.checksum not in known and header.content not in counted:
+        counted.add(header.content)
+        size += header.size_bytes
     return size

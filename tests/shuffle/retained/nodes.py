@@ -1,7 +1,9 @@
 """Blocking nodes and tables for the tests of retained output."""
 
+import time
 from contextlib import ExitStack, contextmanager
 
+import anyio
 import numpy as np
 import pyarrow as pa
 
@@ -26,6 +28,21 @@ def members(names, **settings):
         for node in nodes:
             node.ready(len(names), timeout_s=60)
         yield nodes
+
+
+def wait_for_responses(node):
+    """Return once ``node`` has received or abandoned the responses to all its requests."""
+    fetcher = node._retained.fetcher
+
+    async def is_idle(_):
+        for _ in range(3):  # so that a task which is about to start counts as running
+            if fetcher._in_threads._unreceived or fetcher.holders._running:
+                return False
+            await anyio.lowlevel.checkpoint()
+        return True
+
+    while not node.call(is_idle):
+        time.sleep(0.01)
 
 
 def table(rows, start=0):

@@ -10,10 +10,10 @@ import pytest
 
 from laminar.arrow import collector
 from laminar.arrow.buffer import blocks
-from laminar.arrow.buffer.decoding import HeaderCache
 from laminar.shuffle.partitioned import bounded_input
 from laminar.shuffle.retained import fetcher
 from laminar.shuffle.retained import output as stored_output
+from laminar.shuffle.retained.fetch import Fetch
 from laminar.shuffle.retained.store import OutputStore
 from tests.hosting.running_clusters import wait_for
 from tests.shuffle.retained.nodes import members
@@ -211,16 +211,17 @@ def test_headers_that_the_reader_has_take_no_room_in_a_response(monkeypatch):
 
 
 def test_a_header_that_is_evicted_during_a_request_is_still_there_for_its_answer(monkeypatch):
-    rows, send = rows_of(names(5000), 100), fetcher.Fetcher._send
+    rows, request = rows_of(names(5000), 100), Fetch.request
 
-    def send_and_evict(self, *arguments):
-        send(self, *arguments)
-        self.header_cache = HeaderCache(0)
+    def request_and_evict(self):
+        frame = request(self)
+        self._decoder.header_cache.clear()
+        return frame
 
     with members("ab") as (a, b):
         output = a.write_shuffle("s", rows)
         assert b.read_shuffle(output).read_all() == rows
-        monkeypatch.setattr(fetcher.Fetcher, "_send", send_and_evict)
+        monkeypatch.setattr(Fetch, "request", request_and_evict)
         before = b.statistics().retained.fetched_bytes
         assert b.read_shuffle(output).read_all() == rows
         assert b.statistics().retained.fetched_bytes - before < 5000

@@ -7,6 +7,7 @@ import random
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from itertools import zip_longest
 from unittest.mock import patch
 
 import numpy as np
@@ -14,10 +15,10 @@ import pyarrow as pa
 import pytest
 
 from laminar.arrow.buffer import blocks, partition_buffer
-from laminar.shuffle.retained.parts import part_size_among
+from laminar.shuffle.retained.parts import PartSize
 from laminar.shuffle.retained.read_ahead import ReadAhead
 from tests.arrow_memory import reachable_bytes
-from tests.shuffle.retained.nodes import members
+from tests.shuffle.retained.nodes import members, wait_for_responses
 from tests.wiring import KIB, MIB
 
 ROW_BYTES = 8
@@ -72,8 +73,8 @@ def generated_reads(rng, count):
 
 
 def fetched_bytes(node, shuffle):
-    """Responses come in order, so one more read waits for those of abandoned reads."""
     node.read_shuffle(shuffle.outputs, [0, 1]).read_all()
+    wait_for_responses(node)
     return node.statistics().retained.fetched_bytes
 
 
@@ -201,7 +202,7 @@ def test_a_closed_reader_keeps_no_rows(nodes):
         with node.read_shuffle(shuffle.outputs, 0) as reader:
             readers.append(reader)
             next(reader)
-    node.read_shuffle(shuffle.outputs, 1).read_all()  # its response follows the abandoned ones
+    wait_for_responses(node)
     assert reachable_bytes() - before < 3 * MIB
     holder.drop_shuffle("s")
 
@@ -217,24 +218,24 @@ def test_small_parts_do_not_repeat_dictionaries_that_the_cache_cannot_keep(monke
     with members("ab", network_memory_bytes=12 * MIB) as (holder, node):
         node._retained.fetcher.header_cache._bytes_max = 0
         readers = [iter(node.read_shuffle(holder.write_shuffle("s", rows))) for rows in tables]
-        turns = list(zip(*readers, strict=True))
-        assert list(map(pa.Table.from_batches, zip(*turns, strict=True))) == tables
+        taken = zip(*zip_longest(*readers), strict=True)
+        assert [pa.Table.from_batches(filter(None, batches)) for batches in taken] == tables
         assert node.statistics().retained.fetched_bytes <= 2 * sum(rows.nbytes for rows in tables)
 
 
 @pytest.mark.parametrize(
-    ("open_reads", "header_bytes", "part_bytes"),
+    ("halvings", "header_bytes", "part_bytes"),
     [
-        (4, 0, 4 * MIB),
-        (8, 0, 2 * MIB),
+        (0, 0, 4 * MIB),
+        (1, 0, 2 * MIB),
         (99, 0, MIB // 2),
         (99, MIB // 4, 2 * MIB),
         (99, 9 * MIB, 4 * MIB),
     ],
 )
-def test_parts_shrink_among_many_reads_unless_they_need_dictionaries(
-    nodes, open_reads, header_bytes, part_bytes
+def test_parts_shrink_beyond_the_budget_unless_they_need_dictionaries(
+    nodes, halvings, header_bytes, part_bytes
 ):
     (output,) = Shuffle(nodes[0], [KIB]).outputs
     output._location = output._location._replace(header_bytes=header_bytes)
-    assert part_size_among(open_reads, 16 * MIB, [output]) == part_bytes
+    assert PartSize(4 * MIB, halvings).of(output) == part_bytes

@@ -2,17 +2,20 @@
 
 import random
 import sys
+from unittest.mock import patch
 
 import numpy as np
 import pyarrow as pa
 import pytest
 
 import laminar
-from laminar.arrow.buffer import partition_buffer
+from laminar.arrow.buffer import blocks, partition_buffer
 from laminar.arrow.buffer.spill import SpillFile
+from tests.arrow_memory import reachable_bytes
 from tests.shuffle.retained.nodes import members, table
 
 ROWS = 40_000
+ENCODE = blocks.encode
 
 
 @pytest.fixture(scope="module")
@@ -132,3 +135,39 @@ def test_blocks_are_compressed_before_the_disk_fills(nodes, monkeypatch):
         outputs = [nodes[0].write_shuffle("s", rows, memory_limit=pool) for _ in range(20)]
         assert min(used[:3]) >= rows.nbytes
         assert nodes[1].read_shuffle(outputs).read_all() == pa.concat_tables([rows] * 20)
+
+
+@pytest.mark.parametrize("kind", [pa.string(), pa.string_view(), pa.list_(pa.int8())], ids=str)
+def test_sorted_rows_are_not_copied_and_have_their_sizes_before_and_after_a_spill(nodes, kind):
+    rng, (a, b) = np.random.default_rng(0), nodes
+    numbers = rng.integers(0, 8, 4000)
+    lengths = (20 + 100 * numbers**2).tolist()  # the partitions differ in the width of their rows
+    rows = pa.table(
+        {"v": pa.array([b"x" * n if kind.num_fields else "x" * n for n in lengths], kind)}
+    )
+    with laminar.BufferPool(1 << 30) as pool, patch.object(blocks, "encode") as encode:
+        encode.side_effect = ENCODE
+        output = a.write_shuffle("s", rows, partition=numbers, partitions=8, memory_limit=pool)
+        for spills in (False, True):
+            pool.shrink(0 if spills else 1 << 30)
+            for partition in range(8):
+                expected = [rows["v"][int(n)].as_py() for n in np.flatnonzero(numbers == partition)]
+                for node in (a, b):
+                    found = node.read_shuffle(output, [partition]).read_all()
+                    assert (found.schema, found["v"].to_pylist()) == (rows.schema, expected)
+                assert output.partition_bytes[partition] == pytest.approx(found.nbytes, rel=0.1)
+            assert encode.called == spills
+    a.drop_shuffle("s")
+
+
+def test_rows_that_spill_during_a_read_are_delivered_once_and_are_freed():
+    rows = table(800_000)
+    with members("ab", network_memory_bytes=1 << 20) as (a, b), laminar.BufferPool(1 << 30) as pool:
+        before = reachable_bytes()
+        output = a.write_shuffle("s", rows, by="id", partitions=3, memory_limit=pool)
+        readers = [node.read_shuffle(output) for node in (a, b)]
+        firsts = [reader.read_next_batch() for reader in readers]
+        pool.shrink(0)
+        assert reachable_bytes() - before < rows.nbytes / 2
+        for first, reader in zip(firsts, readers, strict=True):
+            assert pa.Table.from_batches([first, *reader]).sort_by("id") == rows

@@ -5,6 +5,7 @@ import random
 import anyio
 
 from laminar.config import ShuffleConfig
+from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
@@ -23,8 +24,10 @@ def test_a_read_that_is_abandoned_while_its_holder_is_unreachable_is_freed():
         ):
             output = await node.write("s", numbered(0, 10), WriteOptions())
             output._location = output._location._replace(node="dead")
+            output._holder = Holder("dead", "dead:1")
             node.read(ReadOptions.of(output))
             await anyio.sleep(2 * ShuffleConfig().reconnect_timeout_s)
-            assert not list(node.fetcher._reads)
+            assert not node.fetcher._reads
+            assert not node.fetcher.holders._running
 
     simulate(0, scenario)

@@ -1,6 +1,7 @@
 """Handles: their sizes, and the checks that producers agree."""
 
 import pickle
+from unittest.mock import patch
 
 import numpy as np
 import pandas as pd
@@ -9,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 import laminar
-from laminar.shuffle.retained import handle
+from laminar.shuffle.retained import handle, options
 from tests.shuffle.retained.nodes import member, table
 
 
@@ -99,9 +100,25 @@ def test_misuse_is_refused(node):
         node.write_shuffle("s", ROWS.slice(0, 0), by="key")
 
 
+def test_a_list_is_checked_once_and_any_other_list_again(node):
+    first, second = (node.write_shuffle("s", ROWS, by="k", partitions=4) for _ in range(2))
+    with patch.object(options, "check_readable", wraps=options.check_readable) as check:
+        rows = [len(node.read_shuffle([first, second], n).read_all()) for n in range(4)]
+    assert (sum(rows), check.call_count) == (2 * len(ROWS), 1)
+    for handles, partition, message in [
+        ([first, second.select(0)], 1, "selected without"),
+        ([first, first], 1, "duplicated"),
+        ([first, second], 4, "must be 0 to 3"),
+    ]:
+        with pytest.raises(laminar.ConfigError, match=message):
+            node.read_shuffle(handles, partition)
+    with pytest.raises(laminar.SchemaError):
+        node.read_shuffle([first, second], schema=pa.schema([]))
+
+
 def test_a_handle_of_a_newer_release_is_refused(node):
     rebuild, (_, *state) = node.write_shuffle("s", ROWS, owner=node.id).__reduce__()
-    with pytest.raises(laminar.NewerFormatError, match="version 4"):
+    with pytest.raises(laminar.NewerFormatError, match="version 5"):
         rebuild(handle.HANDLE_VERSION + 1, *state)
 
 

@@ -182,8 +182,9 @@ def test_a_read_of_a_silent_holder_times_out_and_never_ends_short(monkeypatch):
         monkeypatch.setattr(BlockServer, "_respond", lambda *_: anyio.sleep_forever())
         reader = b.read_shuffle(output, timeout_s=0.05)
         for _ in range(2):
-            with pytest.raises(TimeoutError, match="of 's' on a"):
+            with pytest.raises(TimeoutError, match="of 's' on a") as caught:
                 reader.read_all()
+            assert "write" not in str(caught.value)  # the holder may still have the rows
         with pytest.raises(TimeoutError), b.read_shuffle(output, timeout_s=0.05) as rows:
             duckdb.from_arrow(rows).fetchall()
         with pytest.raises(laminar.ConfigError, match="timeout_s"):

@@ -7,7 +7,7 @@ import random
 import subprocess
 import sys
 import weakref
-from contextlib import closing
+from contextlib import ExitStack, closing
 from signal import default_int_handler
 
 import anyio
@@ -18,6 +18,7 @@ import pytest
 
 import laminar
 from laminar import OutputLostError
+from laminar.shuffle.retained.decoder import RowDecoder
 from tests.arrow_memory import reachable_bytes
 from tests.node.clusters import cluster
 from tests.shuffle.disks import disk_bytes, flip_byte, limit_disks, needs_proc, open_files
@@ -139,6 +140,56 @@ def test_a_with_block_raises_the_loss_that_an_engine_has_replaced(engine):
         assert failure.value.outputs == [output]
 
 
+def join_in_duckdb(readers):
+    with closing(duckdb.connect()) as db:
+        for number, reader in enumerate(readers):
+            db.register(f"r{number}", reader)
+        db.sql("select count(*) from r0 join r1 using (id) join r2 using (id)").fetchall()
+
+
+def read_backwards(readers):
+    return [reader.read_all() for reader in readers[::-1]]
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_an_error_names_exactly_the_lost_outputs_of_all_reads_that_it_ends(seed, tmp_path):
+    rng = random.Random(seed)
+    with members("ab") as nodes:
+        stores = [None, None, tmp_path]
+        outputs = [
+            rng.choice(nodes).write_shuffle("s", table(10), store=rng.choice(stores))
+            for _ in range(12)
+        ]
+        dropped = rng.sample(outputs, rng.choice([1, 2, 5]))
+        nodes[0].drop_outputs(dropped)
+        with pytest.raises(OutputLostError) as failure, ExitStack() as stack:  # noqa: PT012
+            reads = [rng.choice([*nodes, laminar]).read_shuffle(outputs[n::3]) for n in range(3)]
+            engine = rng.choice(
+                [join_in_duckdb, read_backwards, lambda it: list(map(pa.table, it))]
+            )
+            engine(list(map(stack.enter_context, reads)))
+        assert sorted(failure.value.outputs, key=repr) == sorted(dropped, key=repr)
+
+
+def test_an_error_that_is_no_loss_leaves_the_blocks_unchanged():
+    with member("a") as a:
+        a.drop_output(dropped := a.write_shuffle("s", table(10)))
+        with pytest.raises(KeyError) as failure, a.read_shuffle(dropped), a.read_shuffle(dropped):
+            raise KeyError("own")
+        assert pickle.loads(pickle.dumps(failure.value)).args == ("own",)
+
+
+@limited
+async def test_an_async_block_adds_its_lost_outputs_to_the_error_of_another_read():
+    async with cluster("a", "b", gossip=GOSSIP) as (a, b):
+        outputs = [await a.write_shuffle("s", table(10)) for _ in range(3)]
+        await a.drop_outputs(outputs[:2])
+        with pytest.raises(OutputLostError) as failure:
+            async with b.read_shuffle(outputs[1:]), b.read_shuffle(outputs[0]) as inner:
+                await inner.read_all()
+        assert failure.value.outputs == outputs[:2]
+
+
 @needs_proc
 def test_statistics_follow_the_bytes_and_nothing_remains(tmp_path):
     rows, how = table(200_000), {"by": "id", "memory_limit": "4MiB", "spill_dir": tmp_path}
@@ -222,7 +273,7 @@ def test_a_failed_read_keeps_nothing_of_its_caller(engine):
 
 
 def test_an_interrupt_is_not_replaced_by_an_engine(monkeypatch):
-    monkeypatch.setattr(laminar.ShuffleReader, "_decode", lambda *_: default_int_handler(0, None))
+    monkeypatch.setattr(RowDecoder, "batches", lambda *_: default_int_handler(0, None))
     with member("a") as a:
         output = a.write_shuffle("s", table(10))
         with pytest.raises(KeyboardInterrupt), a.read_shuffle(output) as rows:
@@ -236,21 +287,6 @@ def test_invalid_values_are_not_a_loss_that_a_retry_could_repair():
         with pytest.raises(laminar.ProtocolError, match="written with invalid Arrow data"):
             b.read_shuffle(output).read_all()
         assert c.read_shuffle(output).read_all() == midnight
-
-
-@pytest.mark.slow
-@limited
-async def test_a_holder_that_was_never_a_member_is_awaited_only_once():
-    async with cluster("b") as (b,):
-        output = await b.write_shuffle("s", table(10))
-    shuffle = laminar.ShuffleConfig(reconnect_timeout_s=3, keepalive_interval_s=0.1)
-    async with cluster("a", shuffle=shuffle) as (a,):
-        with pytest.raises(OutputLostError):
-            await a.read_shuffle(output).read_all()
-        requests = a.sender.progress("b", "laminar:fetch")[0]
-        with pytest.raises(OutputLostError, match="no member"):
-            await a.read_shuffle(output).read_all()
-        assert a.sender.progress("b", "laminar:fetch")[0] <= requests
 
 
 @limited

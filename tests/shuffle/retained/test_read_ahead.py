@@ -11,7 +11,7 @@ import pytest
 import laminar
 from laminar.arrow.buffer import blocks
 from laminar.shuffle.retained import output as stored_output
-from laminar.shuffle.retained import response
+from laminar.shuffle.retained import store
 from laminar.shuffle.retained.read_ahead import SEQUENCES_MAX, ReadAhead
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import GOSSIP, members, table
@@ -43,11 +43,11 @@ def ids(node, outputs, partition):
 
 
 @pytest.fixture
-def answered_parts(nodes):
-    """The method by which node a answers each requested part."""
-    store = nodes[0]._retained.store
-    with patch.object(store, "select", wraps=store.select) as select:
-        yield select
+def requests(nodes):
+    """The method by which node a answers each request."""
+    server = nodes[0]._retained._server
+    with patch.object(server, "_respond", wraps=server._respond) as respond:
+        yield respond
 
 
 @pytest.mark.sampled
@@ -57,7 +57,7 @@ def test_any_order_of_reads_gets_the_rows_of_each_partition(nodes, monkeypatch, 
     rng, count = random.Random(seed), 90
     monkeypatch.setattr(blocks, "BLOCK_BYTES", rng.choice([1500, 1 << 20]))
     monkeypatch.setattr(stored_output, "RUN_BYTES_MAX", rng.choice([3000, 1 << 30]))
-    monkeypatch.setattr(response, "SLICES_MAX", rng.choice([3, 2048, 2048]))  # partial answers
+    monkeypatch.setattr(store, "SLICES_MAX", rng.choice([3, 2048, 2048]))  # several frames
     written = {}
     for task in range(3):
         weights = [rng.choice([0.05, 5, 5, 5, 5, 5, 50]) for _ in range(count)]
@@ -83,22 +83,22 @@ def test_any_order_of_reads_gets_the_rows_of_each_partition(nodes, monkeypatch, 
 
 
 @pytest.mark.parametrize("stride", [1, 5])
-def test_a_sequence_of_small_reads_takes_few_requests(nodes, answered_parts, stride):
+def test_a_sequence_of_small_reads_takes_few_requests(nodes, requests, stride):
     a, b = nodes
     inputs = [[write(a, 500), write(b, 500, first=2000)] for _ in range(2)]
     for partition in range(0, 100 * stride, stride):
         for outputs in inputs:  # as in a join
             assert ids(b, outputs, partition) == list(range(partition, 4000, 500))
-    assert answered_parts.call_count == 2 * len([1, 1, 2, 3, 5, 7, 11, 16, 24, 36])
+    assert requests.call_count == 2 * 11  # each window is about half as large again
 
 
-def test_nothing_is_read_ahead_without_a_stride(nodes, answered_parts):
+def test_nothing_is_read_ahead_without_a_stride(nodes, requests):
     a, b = nodes
     output = write(a, 500)
     partitions = [step * step for step in range(20)]
     for partition in partitions:
         ids(b, output, partition)
-    assert answered_parts.call_count == len(partitions)
+    assert requests.call_count == len(partitions)
 
 
 def test_the_kept_rows_stay_within_half_of_the_prefetch_budget_and_expire():

@@ -1,74 +1,236 @@
-"""Blocks travel on the fabric's connections, and are served as they are stored."""
+"""A reader fetches on its own connections, which are few, and a holder never dials."""
 
+import random
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from unittest.mock import patch
 
+import anyio
 import pytest
 
-from laminar import Barrier, CheckpointBarrier, ShuffleReceiver, ShuffleSender
+from laminar import (
+    HandshakeRefusedError,
+    OutputLostError,
+    PeerUnreachableError,
+    ShuffleConfig,
+    ShuffleReceiver,
+    ShuffleSender,
+)
 from laminar.admin.metrics import METRICS
 from laminar.arrow.codec import BatchDecoder
+from laminar.shuffle.fetch import pool
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.certificates import Authority
+from laminar.testing.connection import SimulatedStream
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate
 from tests.shuffle.retained.nodes import members, table
-from tests.shuffle.star import simulated
 from tests.wiring import KIB, MIB, QUICK
 
 ROWS = table(400_000)
 SLOW = Faults(delay_s=0.01, buffer_bytes=24 * KIB)
+DEFAULT = ShuffleConfig()
 
 
-def fetch(faults, configs):
-    """The statistics of the holder's link, after b has read an output of a."""
+class Nodes:
+    """Nodes that know no addresses but those in handles."""
 
-    async def scenario(simulation):
+    def __init__(self, simulation, stack):
+        self.network, self._rng, self._stack = simulation.network, simulation.rng, stack
+
+    async def start(self, name, config=DEFAULT):
+        how = {"config": config, "network": self.network.host(name), "rng": self._rng}
+        enter = self._stack.enter_async_context
+        receiver = await enter(ShuffleReceiver(name, f"{name}:1", **how))
+        sender = await enter(ShuffleSender(name, **how))
+        return await enter(RetainedOutputs(sender, receiver, random.Random(name)))
+
+    def connections(self, name):
+        return len(self.network.streams_of(self.network.host(name)))
+
+
+def run(scenario, faults=None):
+    async def with_nodes(simulation):
         async with AsyncExitStack() as stack:
-            enter, senders, nodes = stack.enter_async_context, [], []
-            for (name, peer), config in zip(("ab", "ba"), configs, strict=True):
-                how = {
-                    "config": config,
-                    "network": simulation.network.host(name),
-                    "rng": simulation.rng,
-                }
-                receiver = await enter(ShuffleReceiver(name, f"{name}:1", **how))
-                senders.append(sender := await enter(ShuffleSender(name, **how)))
-                sender.register_peer(peer, f"{peer}:1")
-                nodes.append(await enter(RetainedOutputs(sender, receiver, simulation.rng)))
-            output = await nodes[0].write("s", ROWS, WriteOptions(memory_limit=0))
-            assert await nodes[1].read(ReadOptions.of(output)).read_all() == ROWS
-            return senders[0].statistics().peers["b"]
+            return await scenario(Nodes(simulation, stack))
 
-    return simulate(0, scenario, faults=faults).result
+    return simulate(0, with_nodes, faults=faults or Faults()).result
 
 
+def write(node, rows, **options):
+    return node.write("s", rows, WriteOptions(**options))
+
+
+def read(node, outputs):
+    return node.read(ReadOptions.of(outputs)).read_all()
+
+
+def received_bytes(faults, configs, **options):
+    """The bytes that cross the network while b reads an output of a."""
+    total, receive = 0, SimulatedStream.receive_into
+
+    async def counting(stream, buffer):
+        nonlocal total
+        count = await receive(stream, buffer)
+        total += count
+        return count
+
+    async def scenario(nodes):
+        a, b = await nodes.start("a", configs[0]), await nodes.start("b", configs[1])
+        assert await read(b, await write(a, ROWS, **options)) == ROWS
+        assert b.statistics().fetched_bytes == pytest.approx(ROWS.nbytes, rel=0.02)
+
+    with patch.object(SimulatedStream, "receive_into", counting):
+        run(scenario, faults)
+    return total
+
+
+@pytest.mark.parametrize("memory_limit", [0, "1GiB"])
 @pytest.mark.parametrize("compression", [None, "auto", "zstd"])
-def test_blocks_are_compressed_as_configured_under_tls(tmp_path, compression):
+def test_blocks_are_compressed_as_configured_under_tls(tmp_path, compression, memory_limit):
     authority, config = Authority(tmp_path), replace(QUICK, compression=compression)
-    link = fetch(SLOW, [replace(config, tls=authority.certify(name)) for name in "ab"])
-    assert link.bytes_unencoded == pytest.approx(ROWS.nbytes, rel=0.02)
-    assert link.bytes_sent < 0.6 * ROWS.nbytes if compression else link.bytes_sent > ROWS.nbytes
+    configs = [replace(config, tls=authority.certify(name)) for name in "ab"]
+    size = received_bytes(SLOW, configs, memory_limit=memory_limit)
+    assert size < 0.6 * ROWS.nbytes if compression else size > ROWS.nbytes
 
 
-def test_a_broken_connection_resumes_without_a_new_request():
-    link = fetch(Faults(reset=1.0, reset_bytes_max=3 * MIB), [QUICK, QUICK])
-    assert link.connections > 2
-    assert link.channels["laminar:blocks"].bytes == pytest.approx(ROWS.nbytes, rel=0.02)
+@pytest.mark.parametrize(("memory_limit", "bytes_max"), [(0, 3 * MIB), ("1GiB", MIB // 2)])
+def test_a_link_that_keeps_breaking_delivers_all_rows(memory_limit, bytes_max):
+    faults = Faults(reset=1.0, reset_bytes_max=bytes_max)
+    assert received_bytes(faults, [QUICK, QUICK], memory_limit=memory_limit) < 4 * ROWS.nbytes
 
 
-@simulated
-async def test_the_holder_decodes_nothing_and_barriers_skip_its_channel(monkeypatch, world):
-    (peer,), holder = await world.start(1), await world.retained("hub")
-    output = await holder.write("s", table(1000), WriteOptions(by="id", memory_limit=0))
-    monkeypatch.delattr(BatchDecoder, "decode")
-    assert await (await world.retained(peer)).read(ReadOptions.of(output))._fetch()
-    await world.senders["hub"].fan_out_barrier([peer], CheckpointBarrier(1))
-    await world.senders["hub"].flush()
-    receiver = world.receivers[peer]
-    assert receiver.drain_available() == [("hub", Barrier(CheckpointBarrier(1), "connected"))]
-    assert receiver.statistics().peers["hub"].channels["laminar:blocks"].frames == 1
+def test_the_holder_decodes_no_spilled_block_and_never_dials():
+    async def scenario(nodes):
+        a, b = await nodes.start("a"), await nodes.start("b")
+        nodes.network.refuse("a", "b")
+        output = await write(a, table(1000), memory_limit=0)
+        with patch.object(BatchDecoder, "decode", autospec=True, side_effect=decode) as spy:
+            assert await read(b, output) == table(1000)
+        assert (spy.call_count, nodes.connections("a")) == (1, 1)
+
+    decode = BatchDecoder.decode
+    run(scenario)
+
+
+def test_connections_are_few_and_end_when_they_are_idle(monkeypatch):
+    monkeypatch.setattr(pool, "EXTRA_CONNECTIONS_MAX", 20)
+
+    async def scenario(nodes):
+        reader, holders = await nodes.start("r"), [await nodes.start(f"h{n}") for n in range(12)]
+        outputs = [await write(holder, table(5)) for holder in holders]
+        for some, count in [(outputs[:1], pool.CONNECTIONS_PER_HOLDER_MAX), (outputs, 12 + 20)]:
+            reads = [reader.read(ReadOptions.of(some)) for _ in range(40)]
+            assert {len(await each.read_all()) for each in reads} == {5 * len(some)}
+            assert nodes.connections("r") == count
+        await anyio.sleep(pool.EXTRA_IDLE_S + 1)
+        assert nodes.connections("r") == 12
+        await anyio.sleep(pool.IDLE_S)
+        assert (nodes.connections("r"), nodes.connections("h0")) == (0, 0)
+
+    run(scenario)
+
+
+def test_readers_beyond_the_limit_of_a_holder_take_turns_and_leave_room_for_data():
+    async def scenario(nodes):
+        holder = await nodes.start("h", ShuffleConfig(connections_max=3))
+        output = await write(holder, table(5))
+        readers = [await nodes.start(f"r{number}") for number in range(6)]
+        for reader in 2 * readers:
+            assert await read(reader, output) == table(5)
+            assert nodes.connections("h") <= 3
+        assert not holder._server._acceptor.drops
+
+    run(scenario)
+
+
+def test_an_old_connection_is_replaced():
+    async def scenario(nodes):
+        a, b = (
+            await nodes.start("a", ShuffleConfig(connection_age_max_s=20)),
+            await nodes.start("b"),
+        )
+        output, seen = await write(a, table(5)), set()
+        for _ in range(10):
+            assert await read(b, output) == table(5)
+            seen |= a._server._readers.keys()
+            await anyio.sleep(5)
+        assert len(seen) in (2, 3)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("member", "link", "error", "seconds"),
+    [
+        (None, "cut", OutputLostError, 30),
+        (None, "refuse", OutputLostError, 30),
+        ({"gone": False, "is_alive": True}, "cut", PeerUnreachableError, 30),
+        ({"gone": False, "is_alive": True}, "refuse", PeerUnreachableError, 30),
+        ({"gone": False}, "cut", OutputLostError, 30),
+        ({"gone": True}, "cut", OutputLostError, 30),
+        ({"gone": True}, "refuse", OutputLostError, 0),
+        ({"gone": True, "has_left": True}, "cut", OutputLostError, 0),
+    ],
+)
+def test_an_unreachable_holder_is_lost_unless_it_is_known_to_be_alive(member, link, error, seconds):
+    async def scenario(nodes):
+        a, b = await nodes.start("a"), await nodes.start("b")
+        outputs = [await write(a, table(5)), await write(b, table(5)), await write(a, table(5))]
+        if member:
+            b.member_changed("b", 1, gone=False)
+            b.member_changed("a", outputs[0]._location.incarnation, **member)
+        getattr(nodes.network, link)("b", "a")
+        began = anyio.current_time()
+        with pytest.raises(error) as caught:
+            await read(b, outputs)
+        assert seconds <= anyio.current_time() - began + 0.01 <= seconds + 3
+        assert getattr(caught.value, "outputs", None) == (
+            outputs[::2] if error is OutputLostError else None
+        )
+        assert ("again" in str(caught.value)) == (error is OutputLostError)
+        nodes.network.heal("b", "a")
+        assert len(await read(b, outputs)) == 15  # the holder has had them all along
+
+    run(scenario)
+
+
+def test_a_holder_that_was_never_a_member_is_awaited_only_once():
+    async def scenario(nodes):
+        a, b = await nodes.start("a"), await nodes.start("b")
+        output = await write(a, table(5))
+        b.member_changed("b", 1, gone=False)
+        nodes.network.cut("b", "a")
+        for limit_s in (33, 3):
+            with anyio.fail_after(limit_s), pytest.raises(OutputLostError):
+                await read(b, output)
+
+    run(scenario)
+
+
+def test_a_frozen_holder_is_lost_after_the_busy_timeout(monkeypatch, caplog):
+    async def scenario(nodes):
+        a, b = await nodes.start("a"), await nodes.start("b", ShuffleConfig(busy_timeout_s=100))
+        output = await write(a, table(5))
+        with pytest.raises(OutputLostError, match="busy_timeout_s"):
+            await read(b, output)
+        assert 100 <= anyio.current_time() <= 103
+
+    monkeypatch.setattr(BlockServer, "_respond", lambda *_: anyio.sleep_forever())
+    run(scenario)
+    assert caplog.text.count("a read has waited 30 s for a") == 1
+
+
+def test_a_holder_with_another_key_loses_nothing():
+    async def scenario(nodes):
+        configs = [ShuffleConfig(keys=(bytes([number]) * 32,)) for number in range(2)]
+        a, b = await nodes.start("a", configs[0]), await nodes.start("b", configs[1])
+        with anyio.fail_after(1), pytest.raises(HandshakeRefusedError, match="key"):
+            await read(b, await write(a, table(5)))
+
+    run(scenario)
 
 
 def test_metrics_show_held_spilled_and_fetched_bytes():

@@ -235,7 +235,7 @@ def test_a_silent_store_does_not_delay_the_reads_of_another(monkeypatch, tmp_pat
         return read(self, place, *arguments)
 
     monkeypatch.setattr(StoreClient, "read", read_unless_silent)
-    monkeypatch.setattr("laminar.blocking.stored.DOWNLOADS_MAX", 1)
+    monkeypatch.setattr("laminar.shuffle.retained.fetcher.DOWNLOADS_MAX", 1)
     try:
         with pytest.raises(TimeoutError):
             laminar.read_shuffle(silent, timeout_s=0.05).read_all()

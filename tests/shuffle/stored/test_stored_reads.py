@@ -4,8 +4,11 @@ import pickle
 import random
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
 from itertools import chain
 
+import anyio
 import duckdb
 import numpy as np
 import pyarrow as pa
@@ -22,6 +25,7 @@ from laminar.shuffle.retained import parts
 from laminar.shuffle.retained.options import ReadOptions
 from laminar.shuffle.stored import output as stored_output
 from laminar.shuffle.stored import upload
+from tests.arrow_memory import reachable_bytes
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import members, table
 from tests.shuffle.retained.test_reading import random_batches, same_rows
@@ -120,6 +124,10 @@ def test_any_type_arrives_unchanged(tmp_path_factory, schema, seed, limit):
         assert same_rows(found.slice(position, 1), rows.slice(original, 1))
 
 
+def read_all(*arguments):
+    return laminar.read_shuffle(*arguments).read_all()
+
+
 def random_rows(count):
     """Eight bytes per row that cannot be compressed."""
     return pa.table({"id": np.random.default_rng(0).integers(1 << 63, size=count)})
@@ -133,9 +141,9 @@ def test_a_write_takes_a_request_per_16_mib_and_a_read_one_per_piece(memory_limi
     output, writes, _ = requests_of(lambda: laminar.write_shuffle("s", rows, **options))
     assert writes == len(list(tmp_path.rglob("*.blocks"))) == 3
     for wanted in [*range(64), [3, 4], [6, 5], range(8)]:
-        found, _, reads = requests_of(laminar.read_shuffle(output, wanted).read_all)
+        found, _, reads = requests_of(partial(read_all, output, wanted))
         assert (len(found), reads) == (output.select(wanted).rows, 1)
-    _, _, reads = requests_of(laminar.read_shuffle(output, [1, 9, 17]).read_all)
+    _, _, reads = requests_of(partial(read_all, output, [1, 9, 17]))
     assert reads == 3
 
 
@@ -235,16 +243,30 @@ async def test_an_output_outlives_its_node_and_is_read_with_retained_ones(tmp_pa
         outputs = [*stored, await a.write_shuffle("s", table(100, 200))]
         assert await b.read_shuffle(outputs).read_all() == table(300)
         assert b.statistics().retained.store.read_requests == 2
-        with pytest.raises(laminar.ConfigError, match="read_shuffle of a node"):
-            laminar.read_shuffle(outputs)
+        without_node = await anyio.to_thread.run_sync(laminar.read_shuffle, outputs)
+        assert await anyio.to_thread.run_sync(without_node.read_all) == table(300)
         with pytest.raises(laminar.ConfigError, match="would be duplicated"):
             b.read_shuffle([stored[1], retained])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("opens_all_first", [False, True])
+def test_paused_readers_stay_within_the_network_memory(tmp_path, opens_all_first):
+    rows = random_rows(3 << 20).append_column("small", pa.array(np.arange(3 << 20) % 1000))
+    output = laminar.write_shuffle("s", rows, by="id", partitions=200, store=tmp_path)
+    with members("a") as (node,), ExitStack() as stack:
+        before = reachable_bytes()
+        readers = (stack.enter_context(node.read_shuffle(output)) for _ in range(40))
+        for reader in list(readers) if opens_all_first else readers:
+            reader.read_next_batch()
+        assert reachable_bytes() - before < laminar.ShuffleConfig().network_budget_bytes
+        assert len(reader.read_all()) > 0.9 * len(rows)
 
 
 def test_a_handle_of_a_newer_format_is_refused(tmp_path):
     output = laminar.write_shuffle("s", table(1), store=tmp_path)
     rebuild, (version, *state, (index_version, *index)) = output.__reduce__()
-    assert (version, index_version) == (3, 1)
+    assert (version, index_version) == (4, 1)
     with pytest.raises(laminar.NewerFormatError, match="stored output format version 2"):
         rebuild(version, *state, (2, *index))
 
