@@ -152,7 +152,7 @@ class ShuffleConfig:
     """Maximum concurrent peers of a receiver."""
 
     connections_max: int = 2048
-    """Maximum open inbound connections."""
+    """Maximum open inbound connections, and as many again for readers of retained output."""
 
     handshakes_max: int = 256
     """Maximum concurrent inbound handshakes."""

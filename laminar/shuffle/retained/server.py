@@ -23,8 +23,9 @@ from laminar.arrow.buffer.blocks import Block
 from laminar.arrow.compression.codec import Level
 from laminar.arrow.compression.rule import CompressionRule
 from laminar.config import ShuffleConfig
-from laminar.errors import ProtocolError, SpillError, StreamClosedError, StreamError
+from laminar.errors import ConfigError, ProtocolError, SpillError, StreamClosedError, StreamError
 from laminar.model import Incarnation, NodeId
+from laminar.net.descriptors import reserve_descriptors
 from laminar.net.stream import SendBuffer, stalled_at
 from laminar.shuffle.fetch.connection import keepalive_of
 from laminar.shuffle.fetch.messages import Drop, Request, decode_drop, decode_request
@@ -45,6 +46,9 @@ _log = logging.getLogger(__name__)
 
 LOADS_MAX: Final = 4
 """The number of frames that may be read from disk, or compressed, at the same time."""
+
+RESERVED_DESCRIPTORS: Final = 64
+"""The limit on open files is checked once for so many connections."""
 
 FRAME_PIECES: Final = 4
 """A frame has up to this multiple of ``target_frame_bytes``: usually a whole response."""
@@ -99,6 +103,9 @@ class BlockServer:
         if len(self._readers) >= self._config.connections_max:
             now = anyio.current_time()
             self._close(min(self._readers, key=lambda other: other.keepalive.received_at(now)))
+        elif (len(self._readers) + 1) % RESERVED_DESCRIPTORS == 0:
+            with suppress(ConfigError):  # at the hard limit, the acceptor counts its failures
+                reserve_descriptors(RESERVED_DESCRIPTORS, "serving readers")
         config, rule = self._config, None
         if config.compression == "auto":
             rule = self._rules.setdefault(accepted.hello.node, CompressionRule())
