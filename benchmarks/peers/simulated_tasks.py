@@ -35,12 +35,15 @@ from laminar.model import NodeId
 from laminar.query.job import SqlJob
 from laminar.query.planning import plan_query
 from laminar.query.program import QueryProgram
+from laminar.query.worker.key_values import ANY_VALUES
 from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
 
 THREADS = 4
 QUERY = "select * from orders join lineitem on o_orderkey = l_orderkey"
 ROW_BYTES = 160
 REPORT_INTERVAL_S = 1.0
+ADDRESS, CLUSTER = "127.0.0.1:40000", "laminar-batch"
+"""Each handle has those of its holder. Nothing connects to this address."""
 
 
 def run(link: Link, *, workers: int, gib: int, tables: Mapping[str, str], scratch: str) -> None:
@@ -116,9 +119,9 @@ class SimulatedHost(LocalHost):
     def output(self, node: NodeId, order: protocol.RunTask) -> protocol.Output:
         """What the task would return, with a handle of the real size."""
         stage = self.stages[order.task.stage]
-        tiles = [tile for share in order.shares.values() for tile in share or ()]
+        tiles = [tile for share in order.shares.values() if share for tile in share.tiles]
         rows = sum(int(tile.rows.sum()) for tile in tiles)
-        selected = None
+        selected = keys = None
         if isinstance(stage.work, MergeWork):
             (_, band), ranging = order.argument, stage.work.ranging
             own = ranging.partitions_of(band)
@@ -127,15 +130,18 @@ class SimulatedHost(LocalHost):
             return protocol.Output(rows, value=[TaskFiles()])
         else:
             rows = order.argument.size_bytes // ROW_BYTES
+            keys = dict.fromkeys(stage.work.emission.observed, ANY_VALUES)  # prunes no scan
             partitions = stage.ranging.ranges if stage.ranging else stage.work.emission.partitions
         described = partitions if selected is None else len(selected)
         counts = np.diff(np.arange(described + 1) * rows // described)
         identity = next(self._ids).to_bytes(16)
         layout = Layout(f"stage {order.task.stage}", partitions, bytes(1000), (0,), ())
-        location = Location(node, time.time_ns(), identity, rows * ROW_BYTES, 1 << 20, 0, 0)
+        location = Location(
+            node, time.time_ns(), identity, rows * ROW_BYTES, 1 << 20, 0, 0, ADDRESS, CLUSTER
+        )
         arrays = selected, narrowed(counts), narrowed(counts * ROW_BYTES)
         handle = ShuffleOutput(layout, location, identity, *arrays)
-        return protocol.Output(rows, rows * ROW_BYTES, handle, bytes(16))
+        return protocol.Output(rows, rows * ROW_BYTES, handle, bytes(16), value=keys)
 
 
 class _Worker(WorkerProcess):
