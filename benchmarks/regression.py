@@ -19,6 +19,7 @@ from benchmarks import consensus, data, parquet, release, stream
 from benchmarks.batch import join, shaped_jobs, sql, sql_clusters, sql_tpcds
 from benchmarks.contest import Contest, Contestant, Measure, Sample, log, run_contest
 from benchmarks.exchange import latency, mesh
+from benchmarks.fabric import busy, retained
 from benchmarks.fabric import join as task_join
 from benchmarks.inputs.files import csv_file
 from benchmarks.large import share
@@ -39,6 +40,20 @@ SHARES = dict(zip(("16gib", "1tib", "8tib"), share.SHAPES, strict=True))
 """One node's share of a large shuffle, per GiB."""
 LONE = {"lone-batch": "A lone batch", "lone-barrier": "A lone barrier"}
 """The latency of a quiet exchange."""
+FETCHES = {
+    "fetch-busy": {
+        "Fetching from a busy holder": ("server", False),
+        "Fetching into a busy reader": ("client", False),
+    },
+    "fetch-tls": {
+        "Fetching, TLS": (None, True),
+        "Fetching from a busy holder, TLS": ("server", True),
+        "Fetching into a busy reader, TLS": ("client", True),
+    },
+}
+"""For each contest, the process that has a busy thread, and whether it is encrypted."""
+FETCH_PARTS = (*FETCHES, "fetch-spilled")
+FETCH_TARGET = 1.0
 DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
 
 
@@ -56,6 +71,8 @@ def contests(part: str, releases: Mapping[str, Path], settings: Settings) -> Ite
             yield replace(shaped, measures=moved, warm_ups=0)
     elif part in LONE:
         yield from _lone_contests(part, releases, settings)
+    elif part in FETCH_PARTS:
+        yield from _fetch_contests(part, releases, settings)
     elif part in SHARES:
         node = partial(_share, settings, SHARES[part])
         yield replace(contest(SHARES[part].title, "CPU seconds", node), warm_ups=0)
@@ -95,14 +112,30 @@ def _contest(
 def _lone_contests(
     part: str, releases: Mapping[str, Path], settings: Settings
 ) -> Iterator[Contest]:
-    def contestant(name: str, busy: bool, code: Path) -> Contestant:
+    def contestant(name: str, is_busy: bool, code: Path) -> Contestant:
         options = {"barriers": part == "lone-barrier", "inside": release.importing(code)}
-        return Contestant(OURS, partial(latency.quiet_trials, settings, name, busy=busy, **options))
+        return Contestant(
+            OURS, partial(latency.quiet_trials, settings, name, busy=is_busy, **options)
+        )
 
-    for name, busy in product((mesh.ASYNC, mesh.BLOCKING), (False, True)):
-        title = f"{LONE[part]}: {name}, {'beside a busy thread' if busy else 'idle'}"
-        make = partial(contestant, name, busy)
+    for name, is_busy in product((mesh.ASYNC, mesh.BLOCKING), (False, True)):
+        title = f"{LONE[part]}: {name}, {'beside a busy thread' if is_busy else 'idle'}"
+        make = partial(contestant, name, is_busy)
         yield _contest(releases, title, "milliseconds", make, LATENCY_TARGET)
+
+
+def _fetch_contests(
+    part: str, releases: Mapping[str, Path], settings: Settings
+) -> Iterator[Contest]:
+    contest = partial(_contest, releases, target=FETCH_TARGET)
+    if part in FETCHES:
+        for title, conditions in FETCHES[part].items():
+            fetches = partial(busy.fetches_of, settings, *conditions)
+            yield replace(contest(title, "MiB/s", fetches), warm_ups=0)
+    else:
+        make = partial(retained.spilled_of, settings)
+        spilled = contest("Write and read lineitem, spilled", "seconds", make)
+        yield replace(spilled, measures=[Measure("reading", target=FETCH_TARGET)])
 
 
 def _shape(settings: Settings, shape: shaped_jobs.Shape, code: Path) -> Contestant:
@@ -211,7 +244,16 @@ SIMPLE_PARTS = {
     "delta": Part("Upserts into Delta", "changes/s", partial(upserts.upserts_of, "delta")),
     "consensus": Part("Replicated log", "writes/s", consensus.writes_of),
 }
-PARTS = ("connection", "shapes", "workers", *LONE, *SHARES, *SIMPLE_PARTS, *QUERIES)
+PARTS = (
+    "connection",
+    "shapes",
+    "workers",
+    *FETCH_PARTS,
+    *LONE,
+    *SHARES,
+    *SIMPLE_PARTS,
+    *QUERIES,
+)
 
 
 def arguments() -> argparse.Namespace:

@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from benchmarks import stream
+from benchmarks import release, stream
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.errors import ChildError
 from benchmarks.peers.busy import STREAM_ROWS
@@ -96,6 +96,17 @@ def contests(settings: Settings) -> Iterator[Contest]:
     yield Contest(title, "rounds/s", True, [group], {(OURS, NO_NODE): 0.98}, warm_ups=0)
 
 
+def fetches_of(settings: Settings, busy: str | None, is_encrypted: bool, code: Path) -> Contestant:
+    """Fetches by the package in the folder ``code``; ``busy`` is as in :data:`TRANSFERS`."""
+    options = {
+        "seconds": 0.2 if settings.quick else TRIAL_SECONDS,
+        "inside": release.importing(code),
+    }
+    if is_encrypted:
+        options["certificates"] = str(certificates(settings))
+    return _contestant(settings, "fetch", OURS, "laminar", busy, **options)
+
+
 def _contestant(
     settings: Settings, workload: str, name: str, system: str, busy: str | None, **options: Any
 ) -> Contestant:
@@ -104,6 +115,7 @@ def _contestant(
 
 
 def _trial(settings: Settings, entry: str, busy: str | None, options: dict[str, Any]) -> Sample:
+    settings.scratch.mkdir(parents=True, exist_ok=True)
     counter = settings.scratch / "rounds"
     counter.write_bytes(bytes(8))
 

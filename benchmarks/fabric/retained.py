@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import data
+from benchmarks import data, release
 from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.fabric.rows import COLLECTIVE, RETAINED, check_delivery
@@ -47,8 +47,17 @@ def contests(settings: Settings) -> Iterator[Contest]:
         )
 
 
+def spilled_of(settings: Settings, code: Path) -> Contestant:
+    """Spilled retained output of the package in the folder ``code``."""
+    scale = scaled(settings, 1)
+    job = data.lineitem(settings.cache, scale), int(scale * (LIMITS_MIB["spilled"] << 20))
+    return Contestant(RETAINED, partial(_trials, settings, *job, RETAINED, release.importing(code)))
+
+
 @contextmanager
-def _trials(settings: Settings, source: Path, limit_bytes: int, kind: str) -> Iterator[Trial]:
+def _trials(
+    settings: Settings, source: Path, limit_bytes: int, kind: str, inside: Sequence[str] = ()
+) -> Iterator[Trial]:
     options = {
         "by": KEY,
         "partitions": PARTITIONS,
@@ -59,7 +68,14 @@ def _trials(settings: Settings, source: Path, limit_bytes: int, kind: str) -> It
     with ExitStack() as stack:
         workers, seeds = [], []
         for index in range(2):
-            child = Child("laminar_retained:worker", settings.logs, index=index, seeds=seeds, **job)
+            child = Child(
+                "laminar_retained:worker",
+                settings.logs,
+                inside=inside,
+                index=index,
+                seeds=seeds,
+                **job,
+            )
             stack.callback(child.stop)
             workers.append(child)
             seeds.append(child.expect(TRIAL_TIMEOUT_SECONDS)["address"])

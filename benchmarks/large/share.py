@@ -33,7 +33,7 @@ class Shape(NamedTuple):
 
 SHAPES = (
     Shape("16 GiB on 8 nodes", 16, 8, False, 1.1),
-    Shape("1 TiB on 128 nodes, merged", 1024, 128, True, 3),
+    Shape("1 TiB on 128 nodes, merged", 1024, 128, True, 2),
     Shape("8 TiB on 512 nodes, merged", 8192, 512, True, 4.5),
 )
 
