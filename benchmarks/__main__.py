@@ -69,7 +69,7 @@ def run(name: str, options: argparse.Namespace) -> bool:
             module.download(settings)
         command = [sys.executable, "-m", "benchmarks", *sys.argv[1:], f"--isolated={name}"]
         return subprocess.Popen([sys.executable, "-m", namespace.__name__, *command]).wait() == 0
-    passed = True
+    outcomes = []
     for contest in module.contests(settings):
         if options.headlines and not headlines.is_headline(name, contest.title):
             continue
@@ -82,8 +82,10 @@ def run(name: str, options: argparse.Namespace) -> bool:
             log(f"   took {time.monotonic() - started:.0f} s")
             if not options.quick:
                 saved.save(options.results, name, outcome)
-            passed &= not outcome.failed
-    return passed
+            outcomes.append(outcome)
+    if hasattr(module, "console_summary"):
+        print(module.console_summary(outcomes), flush=True)
+    return not any(outcome.failed for outcome in outcomes)
 
 
 def main() -> int:

@@ -53,6 +53,7 @@ TOPICS = {
         "exchange.latency": "Latency under load",
     },
     Topic("shuffle", "Shuffles for engines"): {
+        "fabric.fetch": "Cost against Arrow Flight",
         "fabric.retained": "Retained output",
         "fabric.stored": "Stored output",
         "fabric.join": "Joins in Dask and Ray tasks",
@@ -123,7 +124,9 @@ def build(results: Path, project: Path) -> dict[Path, str]:
             sections[name] = outcomes(name, found)
             links[name] = f"docs/{path}#{heading.lower().replace(' ', '-')}"
             parts += [f"## {heading}", *_method(name, sections[name])]
-            parts += map(to_markdown, _by_machine(sections[name], found))
+            module = importlib.import_module(f"benchmarks.{name}")
+            tables = getattr(module, "page_tables", to_markdown)
+            parts += map(tables, _by_machine(sections[name], found))
             parts += [bottlenecks[name].strip(), f"`--only {name}`. {_environments(found)}"]
         pages[project / "docs" / path] = "\n\n".join(parts) + "\n"
         index.append(f"| [{topic.title}]({path}) | {'; '.join(headings.values())} |")

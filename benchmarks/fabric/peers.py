@@ -19,7 +19,8 @@ RECEIVING = "receiving, ns per row"
 METHOD = f"""\
 The measured node has its own process and default settings, and all its peers share another process.
 Each is the data plane of a node, with shared-key authentication, on uvloop. There is no gossip or
-control bus, and peers are connected only to the measured node. Connections are open beforehand.
+control bus, and peers are connected only to the measured node. Connections are open beforehand:
+the warm-up opens those on which readers fetch retained output.
 
 The input is {2 * BATCHES} MiB of rows with eight int64 columns, in batches of 2 MiB; none spill.
 The figures are the user and kernel time of all threads of the measured process, including the

@@ -43,7 +43,7 @@ class Star:
 
 @contextmanager
 def started(logs: Path, peers: int, batches: int) -> Iterator[Star]:
-    """A star whose connections are open in both directions; ``batches`` is the size of a round."""
+    """A star with open sessions in both directions; ``batches`` is the size of a round."""
     with ExitStack() as stack:
         children = []
         for role in ("hub", "peers"):

@@ -324,7 +324,7 @@ def laminar_host_server(link: Link, **options: Any) -> None:
 
 
 def laminar_host_client(link: Link, *, address: str, handle: str, **options: Any) -> None:
-    """One read opens the connections, which then carry only keepalives."""
+    """One read opens a connection, which then stays idle."""
     side = Side(**options)
     with side.node("a", address) as node:
         node.ready(2)

@@ -39,11 +39,13 @@ from laminar import (
     SinglePartitioner,
     Watermark,
 )
-from laminar.net.descriptors import PER_PEER, reserve_descriptors
+from laminar.net.descriptors import reserve_descriptors
 from laminar.node.data_plane import DataPlane
 from laminar.shuffle.retained.service import RetainedOutputs
 
 HUB = "hub"
+DESCRIPTORS_PER_PEER = 5
+"""Its listener, and a session and a fetch connection in each direction."""
 BLOCKED_S = 1.0
 """Senders that make no progress for so long count as blocked."""
 
@@ -290,7 +292,7 @@ def _unpacked(handles: str) -> list[ShuffleOutput]:
 def serve(link: Link, *, role: str, peers: int, batches: int) -> None:
     """Run the hub or the peers, and call the method that each request names."""
     ids = [HUB, *(f"peer-{number:04}" for number in range(peers))]
-    reserve_descriptors(PER_PEER * peers, "this benchmark")
+    reserve_descriptors(DESCRIPTORS_PER_PEER * peers, "this benchmark")
     # Peers send frames back to back that full nodes would send one step apart.
     uncoalesced = replace(CONFIG, coalesce_bytes=1)
     kind, local, config = (Hub, ids[:1], CONFIG) if role == HUB else (Peers, ids[1:], uncoalesced)
