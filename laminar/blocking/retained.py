@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any, Final, Self, cast
 
 import pyarrow as pa
@@ -20,8 +19,8 @@ from laminar.shuffle.retained.losses import combined
 from laminar.shuffle.retained.options import ReadOptions
 from laminar.shuffle.retained.read import Read
 from laminar.support.forks import inherited_error, is_inherited
-from laminar.support.interrupts import WAIT_S, is_interrupt
-from laminar.support.loop_thread import LoopThread
+from laminar.support.interrupts import is_interrupt
+from laminar.support.loop_thread import LoopThread, Reply
 
 _PASSED: Final = "_laminar_readers"
 """The attribute of an engine's error that lists the readers whose blocks it has left."""
@@ -145,18 +144,17 @@ class _Scans:
 
     def _take(self, read: Read) -> bool:
         """Wait for the next rows, and return whether there are any."""
-        deadline, wakes = time.monotonic() + self._timeout_s, None
+        deadline, wake = time.monotonic() + self._timeout_s, None
         self._check_open()
         while (has_rows := self._fetcher.take(read)) is None:
             read.raise_if_failed()
             if read.lost:
                 self._thread.call(self._fetcher.fail_with_losses, read)
-            elif wakes is None:  # then look again, because the rows may have arrived meanwhile
+            elif wake is None or wake.has_arrived:  # and look again: rows may have just arrived
                 self._thread.check_other_thread()
-                read.wake = partial((wakes := SimpleQueue[None]()).put, None)
+                read.wake = partial((wake := Reply[None]()).send, None)
             elif (left_s := deadline - time.monotonic()) > 0:
-                with suppress(Empty):
-                    wakes.get(timeout=min(WAIT_S, left_s))
+                wake.wait(left_s)
             elif parts := read.parts:
                 raise TimeoutError(
                     f"a read has waited timeout_s ({self._timeout_s:g} s) for "

@@ -78,7 +78,9 @@ class TcpStream:
         self._calls = 0
         self.thread_deadline: float | None = None
         """Set while a thread uses the stream without an event loop."""
-        self._receive_flags, self._has_timeouts = 0, False
+        self._receive_flags, self._blocks = 0, False
+        for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+            sock.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
         self._segments = _segments_received(sock)
         _keep_alive(sock, PROBES if self._segments is None else PROBES_MAX)
 
@@ -165,9 +167,12 @@ class TcpStream:
 
     async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
         self._calls = 0
-        if self.thread_deadline is not None:  # the system call itself has waited
+        if self.thread_deadline is not None:
             if until_ready is anyio.wait_writable or time.monotonic() >= self.thread_deadline:
                 raise DeadlineError
+            if not self._blocks:  # only now, because each system call releases the GIL
+                self._blocks = True
+                self._socket.setblocking(True)
             return
         try:
             await until_ready(self._socket)
@@ -183,18 +188,15 @@ class TcpStream:
             raise DeadlineError
 
     def block(self, deadline: float | None, *, fills: bool = False) -> None:
-        """Let the calls wait in the calling thread until about ``deadline``, or no longer.
+        """Let a receive wait in the calling thread until about ``deadline``; ``None`` undoes that.
 
-        If a receive ``fills`` its buffer, it returns less only after a timeout.
+        If it ``fills`` its buffer, it returns less only after a timeout. A send does not wait.
         """
         self.thread_deadline, self._receive_flags = deadline, socket.MSG_WAITALL * fills
         self._calls = 0
-        if not self._closed:
-            if not self._has_timeouts:
-                self._has_timeouts = True
-                for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
-                    self._socket.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
-            self._socket.setblocking(deadline is not None)
+        if self._blocks and deadline is None and not self._closed:
+            self._socket.setblocking(False)
+        self._blocks = False
 
     def _translate(self, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:

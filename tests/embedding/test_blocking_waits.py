@@ -194,7 +194,7 @@ def test_a_reader_raises_the_interrupt_that_an_engine_has_replaced(remote_output
         interrupted_by(INTERRUPTS[1]()),
         node.read_shuffle(remote_output) as reader,
     ):
-        monkeypatch.setattr(LoopThread, "ask", lambda *_: interrupt())
+        monkeypatch.setattr(Reply, "wait", lambda *_: (monkeypatch.undo(), interrupt()))
         pa.RecordBatchReader.from_stream(reader).read_all()
 
 

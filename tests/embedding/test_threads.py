@@ -50,10 +50,11 @@ def test_threads_write_outputs_and_share_their_reader(nodes, limit_bytes, tmp_pa
 
 def test_closing_a_reader_ends_the_wait_of_every_thread(nodes):
     output = nodes[1].write_shuffle("silent", ROWS)
+    output._holder = output._holder._replace(addr="")  # so that only the silent peer is dialled
     with node_with_silent_peer() as node, node.read_shuffle(output) as reader:
         with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
             reads = []
-            for pool, function in (one, "_fetch"), (other, "_wait_for_lock"):
+            for pool, function in (one, "_take"), (other, "_wait_for_lock"):
                 thread = pool.submit(threading.current_thread).result()
                 reads.append(pool.submit(list, reader))
                 wait_until_inside(thread, function, unless=reads[-1].done)
