@@ -149,7 +149,7 @@ class _Scans:
         while (has_rows := self._fetcher.take(read)) is None:
             read.raise_if_failed()
             if read.lost:
-                self._thread.call(self._fetcher.fail_with_losses, read)
+                self._thread.call(self._fetcher.fail_with_losses, read, self._timeout_s)
             elif wake is None or wake.has_arrived:  # and look again: rows may have just arrived
                 self._thread.check_other_thread()
                 read.wake = partial((wake := Reply[None]()).send, None)
@@ -173,7 +173,9 @@ class _Scans:
         if isinstance(self.failure, OutputLostError):
             return combined(error, self.failure)
         with suppress(ClosedError):  # its node can tell no more
-            return self._thread.call(self._fetcher.with_losses_of, self._latest, error)
+            return self._thread.call(
+                self._fetcher.with_losses_of, self._latest, error, self._timeout_s
+            )
         return error
 
     def close(self) -> None:

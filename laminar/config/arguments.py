@@ -74,6 +74,7 @@ def checks_arguments(**remedies: str) -> Callable[[F], F]:
             positional, keywords = _checked_call(function, args, kwargs, remedies)
             is_flat = dict not in types and all(each.isdisjoint(_CONTAINERS) for each in items)
             is_unchanged = all(map(is_, values, (*positional, *keywords.values())))
+            is_flat = is_flat and not any(hasattr(value, "ndim") for value in values)
             if is_flat and is_unchanged and len(accepted) < _ACCEPTED_MAX:
                 accepted.add(types)
             return function(*positional, **keywords)

@@ -423,6 +423,8 @@ class Node(DataPlane):
     async def _follow_members(self) -> None:
         """Record gone members, and pass this node's incarnation to the sender and state file."""
         retained = self._require(self._retained)
+        view = retained.fetcher.holders.membership
+        view.suspicion_s = max(view.suspicion_s, 10 * self.config.gossip.interval_s)
         descriptors = DescriptorForecast(self.id)
         async with self.watch_members() as members:
             async for member in members:

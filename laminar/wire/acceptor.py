@@ -163,7 +163,8 @@ class Acceptor:
                 self.accept_failures += 1
                 await anyio.sleep(ACCEPT_PAUSE_S)
                 continue
-            refusal = admission.refusal(anyio.current_time())
+            spare = self._config.handshakes_max if Purpose.FETCH in self.handlers else 0
+            refusal = admission.refusal(anyio.current_time(), spare)
             if refusal is not None:
                 self.drops[refusal] += 1
                 stream.close()
@@ -193,6 +194,9 @@ class Acceptor:
                     answer = answer_probe(self._local, self.status())
                     await stream.send_vectored([greeting.prefaced(answer)])
                     return False
+            if admission.is_exceeded and hello.purpose is not Purpose.FETCH:
+                self.drops["connections"] += 1
+                return False  # without a reason, so that the peer tries again
             handler = self.handlers.get(hello.purpose)
             if handler is None:
                 raise ProtocolError("purpose", f"{self._local} has no {hello.purpose.name.lower()}")

@@ -38,12 +38,13 @@ class Admission:
         self._config = config
         self._bucket = TokenBucket(config.handshakes_per_s, now)
 
-    def refusal(self, now: float) -> str | None:
+    def refusal(self, now: float, spare: int = 0) -> str | None:
         """Admit a connection and return ``None``, or return the reason for rejecting it.
 
-        For an admitted connection, call :meth:`introduced` and then :meth:`left`.
+        For an admitted connection, call :meth:`introduced` and then :meth:`left`. ``spare``
+        connections are admitted beyond the limit, for a purpose that does not count towards it.
         """
-        if self.connections >= self._config.connections_max:
+        if self.connections >= self._config.connections_max + spare:
             return "connections"
         if self.handshakes >= self._config.handshakes_max:
             return "handshakes"
@@ -52,6 +53,11 @@ class Admission:
         self.connections += 1
         self.handshakes += 1
         return None
+
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether the connections exceed the limit, with one of those in their handshakes."""
+        return self.connections - self.handshakes >= self._config.connections_max
 
     def handshake_ended(self) -> None:
         """Record that a handshake has ended, successfully or not."""

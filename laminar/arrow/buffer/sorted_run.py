@@ -12,12 +12,15 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 import numpy as np
+import pyarrow as pa
 
 from laminar.arrow.buffer.blocks import BLOCK_OVERHEAD_BYTES, Found, Run
 from laminar.arrow.buffer.segments import Numbers, Segment, narrowed
-from laminar.arrow.codec import Piece
+from laminar.arrow.codec import Piece, has_dictionaries
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.row_sizes import byte_offsets
+from laminar.partition.gather import is_plain, is_view, ranges
+from laminar.support.schema_cache import once_per_schema
 
 STRIDE_BYTES: Final = 64 << 10
 """The mean distance between the rows at which a partition can be cut by size."""
@@ -46,6 +49,10 @@ class SortedRun(Run):
         stride = max(1, len(batch) * min(STRIDE_BYTES, block_bytes) // segment.size_bytes)
         edges = np.sort(np.concatenate([starts, np.arange(0, len(batch), stride)]), kind="stable")
         offsets = byte_offsets(batch.columns, edges)
+        (wide,) = (offsets[1:] - offsets[:-1] > block_bytes).nonzero()
+        if len(wide):  # a few large values among many small ones
+            edges = np.union1d(edges, ranges(edges[wide], edges[wide + 1] - edges[wide]))
+            offsets = byte_offsets(batch.columns, edges)
         offsets += _VIEW_EXCESS_BYTES * concatenator.count_plain_views(batch) * edges - offsets[0]
         self._sorted: _Sorted | None = _Sorted(segment, edges.data, offsets.data)
         ends = offsets[edges.searchsorted(starts)]
@@ -99,8 +106,16 @@ def sorted_runs(
     pieces = sum(len(segment.by_partition.partitions) for segment in segments)
     size_bytes = sum(segment.size_bytes for segment in segments)
     needs_merge = len(segments) > 1 and size_bytes < pieces * SEPARATE_PIECE_BYTES_MIN
-    if needs_merge or concatenator.has_dictionaries or not len(concatenator.schema):
+    if needs_merge or not _can_stay_sorted(concatenator.schema):
         return []
     runs = [SortedRun(segment, concatenator, block_bytes) for segment in segments]
     # Views that share their values have no size of their own.
     return runs if sum(run.size_bytes for run in runs) <= 2 * size_bytes else []
+
+
+@once_per_schema
+def _can_stay_sorted(schema: pa.Schema) -> bool:
+    """Whether sorting copies all values. Nested views and dictionaries stay the caller's memory."""
+    kinds = schema.types
+    is_copied = all(is_plain(kind) or is_view(kind) for kind in kinds)
+    return bool(kinds) and is_copied and not has_dictionaries(schema)

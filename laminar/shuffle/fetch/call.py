@@ -28,6 +28,7 @@ class Holder(NamedTuple):
     node: NodeId
     addr: str
     """Its advertised address; empty if only the membership can tell."""
+    cluster: str = ""
 
 
 class Call:

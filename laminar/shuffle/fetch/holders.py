@@ -48,14 +48,17 @@ from laminar.wire.messages import Purpose
 
 _log = logging.getLogger(__name__)
 
-SUSPICION_S: Final = 10.0
-"""The time in which the membership suspects a dead node."""
-
 INVALID_RESPONSES_MAX: Final = 3
 
 GONE: Final = "{} has died or left, or is no member of this cluster"
 
-_LOCAL_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_LOCAL_ERRORS: Final = (
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.ENOBUFS,
+    errno.ENOMEM,
+    errno.EADDRNOTAVAIL,
+)
 
 
 class HolderLostError(Exception):
@@ -146,6 +149,7 @@ class Holders:
             else:
                 running.connection = None
                 pool.release(connection)
+                self.membership.reached(call.holder.node)
                 return
 
     async def _connect(self, running: _Running) -> Connection:
@@ -161,7 +165,7 @@ class Holders:
                     await self._back_off(running, error, has_answered=False)
 
     async def _dial(self, running: _Running) -> Connection:
-        (node, handle_addr), budget, published = running.call.holder, self._budget(running), ""
+        (node, handle_addr, _), budget, published = running.call.holder, self._budget(running), ""
         if self._published is not None:
             try:
                 with anyio.fail_after(self._config.dial_timeout_s):
@@ -210,6 +214,8 @@ class Holders:
         """Raise if ``error`` shows that no further attempt can succeed."""
         node, cause = call.holder.node, error.__cause__
         is_other_node = isinstance(error, ProtocolError) and error.reason == "identity"
+        if call.holder.cluster == self._config.cluster and _is_refusal(error, "cluster"):
+            is_other_node = True
         is_closed = is_other_node or symptom_of(error) is Symptom.REFUSED
         is_refusal = isinstance(cause, StreamUntrustedError) or not (
             is_other_node or isinstance(error, PeerUnreachableError)
@@ -221,7 +227,7 @@ class Holders:
         ):
             self.membership.confirm_loss(node, call.incarnation)
             raise HolderLostError(GONE.format(node)) from error
-        if isinstance(error, HandshakeRefusedError) and ": purpose: " in str(error):
+        if _is_refusal(error, "purpose"):
             raise HolderLostError(f"{node} has no retained output") from error
         if is_refusal:
             detail = cause.detail if isinstance(cause, StreamUntrustedError) else error
@@ -232,7 +238,7 @@ class Holders:
     ) -> Exception:
         """Decide whether the holder is lost. The calls that wait for it end in the same way."""
         node, membership, began = running.call.holder.node, self.membership, running.failing_since
-        for _ in range(ceil((began + SUSPICION_S - anyio.current_time()) / self.tick_s)):
+        for _ in range(ceil((began + membership.suspicion_s - anyio.current_time()) / self.tick_s)):
             if membership.is_alive(node):
                 await anyio.sleep(self.tick_s)
         why = f"after {anyio.current_time() - began:.0f} s of trying: {cause}"
@@ -245,6 +251,16 @@ class Holders:
             if other.pool is running.pool and other.connection is None and other is not running:
                 other.end(error)
         return error
+
+    def may_be_lost(self, call: Call) -> bool:
+        """Return whether ``call`` waits for a host that does not accept, and nothing else tells."""
+        node = call.holder.node
+        if self.membership.is_alive(node) or self.membership.is_lost(node, call.incarnation):
+            return False
+        return any(
+            it.call is call and it.connection is None and not (it.budget and it.budget.accepted)
+            for it in self._running
+        )
 
     def check(self) -> None:
         """Call this once per ``tick_s``. With ticks, a pause of this process blames no holder."""
@@ -281,6 +297,10 @@ class Holders:
                 config.stall_warning_s,
                 node,
             )
+
+
+def _is_refusal(error: Exception, reason: str) -> bool:
+    return isinstance(error, HandshakeRefusedError) and f"connection: {reason}: " in str(error)
 
 
 def _invalid_response_error(node: NodeId, error: ProtocolError) -> ProtocolError:

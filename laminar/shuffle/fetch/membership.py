@@ -25,6 +25,8 @@ class HolderMembership:
     """A reader's view of the membership. A dead member is awaited for ``timeout_s``."""
 
     def __init__(self, timeout_s: float) -> None:
+        self.suspicion_s = 10.0
+        """The time in which the membership suspects a dead node."""
         self._timeout_s = timeout_s
         self._now_s = 0.0
         self._members: dict[NodeId, bool] = {}
@@ -55,7 +57,7 @@ class HolderMembership:
         self._record(node, _Absence(incarnation, self._now_s))
 
     def reached(self, node: NodeId) -> None:
-        """Record a handshake with ``node``, which outweighs its absence."""
+        """Record an answer of ``node``, which outweighs its absence."""
         self._absences.pop(node, None)
 
     def _record(self, node: NodeId, absence: _Absence) -> None:

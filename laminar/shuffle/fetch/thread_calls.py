@@ -105,11 +105,12 @@ class ThreadCalls:
     # -- on the event loop -----------------------------------------------------------------
 
     def _resume(self, call: Call, sent: _Sent, *, is_intact: bool) -> None:
-        is_wanted = call.is_wanted() and not self._closed
-        if not (is_intact and is_wanted):
-            self._pools.discard(sent.pool, sent.connection)
-        if is_wanted:
-            self._start(self._run, call, sent.connection if is_intact else None)
+        if is_intact and not self._closed:  # even if it is unwanted, which saves the connection
+            self._start(self._run, call, sent.connection)
+            return
+        self._pools.discard(sent.pool, sent.connection)
+        if call.is_wanted():
+            self._start(self._run, call, None)
 
     async def _watch(self) -> None:
         while True:

@@ -36,7 +36,8 @@ class Fetch(Call):
             self._pieces += part.pieces
             self._rows_max += part.rows
             self._bytes_max += 2 * part.size_bytes  # that is an estimate
-        self._batches: list[pa.RecordBatch] = []
+        self._batches: list[tuple[pa.RecordBatch, float]] = []
+        """The rows that have arrived, and the bytes per row."""
         self._lost: dict[bytes, str] = {}
 
     def is_wanted(self) -> bool:
@@ -64,20 +65,22 @@ class Fetch(Call):
             raise ProtocolError("fetch", f"a response with {rows:,} of {self._rows_max:,} rows")
         if answer.lost and answer.lost.keys() - {piece[0] for piece in self._pieces}:
             raise ProtocolError("fetch", "the loss of an output that was not requested")
-        self._batches += self._blocks.decode_slices(slices, self._decoder.concatenator)
+        batches = self._blocks.decode_slices(slices, self._decoder.concatenator)
+        # Measuring a batch costs as much as decoding it. Each slice has one, unless all share one.
+        widths = [block.size_bytes / block.rows for block, _, _, _ in slices]
+        self._batches += zip(batches, widths, strict=False)
         self.rows, self.size_bytes, self._lost = rows, self.size_bytes + size_bytes, answer.lost
 
     def finish(self) -> None:
         """Give each part its rows, after the last frame."""
         batches, self._batches = self._batches[::-1], []
-        row_bytes = self.size_bytes / max(1, self.rows)
         for part in self._parts:
             rows: list[Rows] = []
             missing = part.rows
             while missing and batches:
-                batch = batches.pop()
+                batch, row_bytes = batches.pop()
                 if batch.num_rows > missing:
-                    batches.append(batch.slice(missing))
+                    batches.append((batch.slice(missing), row_bytes))
                     batch = batch.slice(0, missing)
                 missing -= batch.num_rows
                 rows.append(tuple.__new__(codec.Piece, (batch, int(batch.num_rows * row_bytes))))

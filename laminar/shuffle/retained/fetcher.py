@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
 from itertools import groupby
+from math import inf
 from operator import itemgetter
 from threading import Lock
 from typing import Any, Final
@@ -175,6 +176,8 @@ class Fetcher:
                 return True
             if parts := read.parts:
                 if not self._advance(read, parts):
+                    if self._closed:  # close() may have missed a read that was just opening
+                        read.fail(self._closed_error())
                     break
             elif read.later_parts is not None:
                 free_bytes = self._free_bytes()
@@ -294,19 +297,24 @@ class Fetcher:
             else:
                 part.resolve(undecoded(output, result), part.rows, {})
 
-    async def fail_with_losses(self, read: Read) -> None:
+    async def fail_with_losses(self, read: Read, timeout_s: float = inf) -> None:
         """Ask which other outputs are lost, so the engine need not find them attempt by attempt."""
-        reasons = await self._find_losses(read)
+        reasons = await self._find_losses(read, timeout_s, is_ended=lambda: bool(read.failure))
         self.failed_reads += 1
         read.fail(output_lost_error(read.outputs, reasons))
 
-    async def with_losses_of(self, read: Read, error: OutputLostError) -> OutputLostError:
+    async def with_losses_of(
+        self, read: Read, error: OutputLostError, timeout_s: float = inf
+    ) -> OutputLostError:
         """Add the lost outputs of ``read`` to the ``error`` of any read."""
         if isinstance(read.failure, OutputLostError):
             return combined(error, read.failure)
-        return combined(error, output_lost_error(read.outputs, await self._find_losses(read)))
+        reasons = await self._find_losses(read, timeout_s, is_ended=bool)
+        return combined(error, output_lost_error(read.outputs, reasons))
 
-    async def _find_losses(self, read: Read) -> dict[ShuffleOutput, str]:
+    async def _find_losses(
+        self, read: Read, timeout_s: float, is_ended: Callable[[], bool]
+    ) -> dict[ShuffleOutput, str]:
         check, known = _LossCheck(read.lost), reasons_of(read.outputs, read.lost)
         parts = [Part.existence_check(output) for output in read.outputs if output not in known]
         remote = []
@@ -318,19 +326,20 @@ class Fetcher:
                 self._start(self._download, part)
             else:
                 remote.append(part)
-        for group in group_into_requests(remote, 0):
-            self._start(self._fetch, Fetch(group, read.decoder), None)
-        while not self._closed:
-            if not (parts := [it for it in parts if it.answer is None and it.error is None]):
-                break
-            awaits_store = any(part.outputs[0]._index is not None for part in parts)
-            check.progress = anyio.Event()
-            with anyio.move_on_after(
-                STORE_CHECK_TIMEOUT_S if awaits_store else LOSS_CHECK_TIMEOUT_S
-            ):
-                await check.progress.wait()
-                continue
-            break
+        fetches = [Fetch(group, read.decoder) for group in group_into_requests(remote, 0)]
+        for fetch in fetches:
+            self._start(self._fetch, fetch, None)
+        with anyio.move_on_after(max(timeout_s, LOSS_CHECK_TIMEOUT_S)):
+            while parts := [it for it in parts if it.answer is None and it.error is None]:
+                awaits_store = any(part.outputs[0]._index is not None for part in parts)
+                check.progress = anyio.Event()
+                with anyio.move_on_after(
+                    STORE_CHECK_TIMEOUT_S if awaits_store else LOSS_CHECK_TIMEOUT_S
+                ):
+                    await check.progress.wait()
+                is_pending = check.progress.is_set() or any(map(self.holders.may_be_lost, fetches))
+                if not is_pending or self._closed or is_ended():
+                    break
         check.failure = ClosedError("the check has ended")
         for part in parts:
             location = part.outputs[0]._location

@@ -113,7 +113,7 @@ class ShuffleOutput:
         """Where the blocks are in the store; ``None`` if a node holds them."""
         self._layout = _intern_layout(layout)
         self._location = location
-        self._holder = _holder_of(location.node, location.addr)
+        self._holder = _holder_of(location.node, location.addr, location.cluster)
         self._owner = owner
         self._origin = origin
         """The id under which the rows were first written, or the sources of a merge."""

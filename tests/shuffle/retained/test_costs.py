@@ -171,3 +171,40 @@ def test_rows_that_spill_during_a_read_are_delivered_once_and_are_freed():
         assert reachable_bytes() - before < rows.nbytes / 2
         for first, reader in zip(firsts, readers, strict=True):
             assert pa.Table.from_batches([first, *reader]).sort_by("id") == rows
+
+
+def test_a_few_large_values_among_small_ones_do_not_make_a_large_block(nodes):
+    rows = pa.table({"v": ["x"] * 100_000 + ["y" * 400_000] * 20})
+    output = nodes[0].write_shuffle("s", rows)
+    batches = list(nodes[1].read_shuffle(output))
+    assert pa.Table.from_batches(batches) == rows
+    assert max(batch.nbytes for batch in batches) <= 1.1 * blocks.BLOCK_BYTES
+    nodes[0].drop_shuffle("s")
+
+
+NESTINGS = {
+    "none": lambda values: values,
+    "list": in_lists,
+    "struct": lambda values: pa.StructArray.from_arrays([values], ["a"]),
+    "extension": lambda values: pa.ExtensionArray.from_storage(
+        pa.opaque(values.type, "a", "b"), values
+    ),
+}
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("kind", [pa.string(), pa.string_view()], ids=str)
+@pytest.mark.parametrize("nesting", NESTINGS)
+def test_an_output_keeps_none_of_the_memory_of_its_caller(nodes, nesting, kind, partitions):
+    text = pa.array([f"a value that is not inline {number}" for number in range(100)], kind)
+    *buffers, data = text.buffers()
+    memory = bytearray(data)
+    borrowed = pa.Array.from_buffers(kind, len(text), [*buffers, pa.py_buffer(memory)])
+    rows = pa.table({"id": range(100), "v": NESTINGS[nesting](borrowed)})
+    expected = rows.to_pylist()
+    output = nodes[0].write_shuffle("s", rows, by="id", partitions=partitions)
+    memory[:] = b"?" * len(memory)
+    for node in nodes:
+        found = node.read_shuffle(output).read_all().to_pylist()
+        assert sorted(found, key=lambda row: row["id"]) == expected
+    nodes[0].drop_shuffle("s")

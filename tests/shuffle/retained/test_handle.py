@@ -116,6 +116,15 @@ def test_a_list_is_checked_once_and_any_other_list_again(node):
         node.read_shuffle([first, second], schema=pa.schema([]))
 
 
+def test_an_argument_is_converted_whatever_an_earlier_call_has_passed(node):
+    output = node.write_shuffle("s", ROWS, by="k", partitions=4)
+    for partitions in ([1, 2], 3, [3]):
+        rows = node.read_shuffle(output, np.array(partitions)).read_all()
+        assert len(rows) == output.select(partitions).rows
+    with pytest.raises(laminar.ConfigError):
+        node.read_shuffle(output, ["3"])
+
+
 def test_a_handle_of_a_newer_release_is_refused(node):
     rebuild, (_, *state) = node.write_shuffle("s", ROWS, owner=node.id).__reduce__()
     with pytest.raises(laminar.NewerFormatError, match="version 5"):

@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import threading
+from contextlib import ExitStack
 from unittest.mock import patch
 
 import pytest
@@ -86,9 +87,14 @@ def test_a_process_without_a_node_learns_of_a_restart_and_of_an_exit():
         assert laminar.read_shuffle(output, config=config).read_all() == ROWS
     with pytest.raises(laminar.OutputLostError, match="connection refused"):
         laminar.read_shuffle(output, config=config).read_all()
-    for name, reason in [("a", "a has restarted"), ("other", "expected a, found other")]:
+    for name, cluster, reason in [
+        ("a", "laminar", "a has restarted"),
+        ("other", "laminar", "expected a, found other"),
+        ("a", "other", "cluster is not"),
+    ]:
+        shuffle = laminar.ShuffleConfig(cluster=cluster)
         with (
-            laminar.connect(laminar.NodeConfig(name, listen=addr)),
+            laminar.connect(laminar.NodeConfig(name, listen=addr, shuffle=shuffle)),
             pytest.raises(laminar.OutputLostError, match=reason),
         ):
             laminar.read_shuffle(output, config=config).read_all()
@@ -145,6 +151,26 @@ def test_a_paused_reader_gives_its_connection_back(monkeypatch, receivers):
         wait_for_responses(b)
         receivers.clear()
         assert (paused.read_all(), receivers) == (ROWS, [])
+
+
+def test_a_reader_that_is_closed_early_keeps_the_connection():
+    with members("ab") as (a, b):
+        output = a.write_shuffle("s", ROWS)
+        b.read_shuffle(output).read_all()
+        connections = list(a._retained._server._readers)
+        b.read_shuffle(output).close()
+        wait_for_responses(b)
+        assert b.read_shuffle(output).read_all() == ROWS
+        assert list(a._retained._server._readers) == connections
+
+
+def test_a_read_that_opens_while_its_node_closes_fails(monkeypatch):
+    with member("a") as a, ExitStack() as stack:
+        b, output = stack.enter_context(member("b")), a.write_shuffle("s", ROWS)
+        fetcher = b._retained.fetcher
+        monkeypatch.setattr(fetcher, "_free_bytes", lambda: (stack.close(), 1 << 20)[1])
+        with pytest.raises(laminar.ClosedError):
+            b.read_shuffle(output, timeout_s=60).read_all()
 
 
 @pytest.mark.parametrize("settings", [{}, {"keys": (KEY,)}], ids=str)

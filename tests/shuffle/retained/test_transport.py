@@ -210,6 +210,48 @@ def test_a_holder_that_was_never_a_member_is_awaited_only_once():
     run(scenario)
 
 
+@pytest.mark.parametrize("link", ["cut", "refuse"])
+def test_a_reader_without_a_membership_names_all_dead_holders_and_none_that_returns(link):
+    async def scenario(nodes):
+        reader = await nodes.start("r", ShuffleConfig(network_memory_bytes=1000))
+        holders = [await nodes.start(name) for name in "abcd"]
+        outputs = [await write(holder, table(500)) for holder in holders]
+        await holders[0].drop_output(outputs[0])
+        for name in "bcd":
+            getattr(nodes.network, link)("r", name)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(heal_later, nodes.network)
+            with pytest.raises(OutputLostError) as caught:
+                await read(reader, outputs)
+        assert caught.value.outputs == [outputs[0], outputs[1], outputs[3]]
+
+    async def heal_later(network):
+        await anyio.sleep(15)
+        network.heal("r", "c")
+
+    run(scenario)
+
+
+def test_a_holder_whose_data_connections_are_at_their_limit_is_read():
+    async def scenario(nodes):
+        holder, reader = (
+            await nodes.start("h", ShuffleConfig(connections_max=1)),
+            await nodes.start("r"),
+        )
+        async with AsyncExitStack() as stack:
+            senders = [ShuffleSender(name, network=nodes.network.host(name)) for name in "xy"]
+            for sender in senders:
+                await stack.enter_async_context(sender)
+                sender.register_peer("h", "h:1")
+                await sender.open_channel("h", "rows")
+                await anyio.sleep(1)
+            assert [sender.is_alive("h") for sender in senders] == [True, False]
+            assert await read(reader, await write(holder, table(5))) == table(5)
+            await senders[0].__aexit__(None, None, None)  # so that the other can deliver
+
+    run(scenario)
+
+
 def test_a_frozen_holder_is_lost_after_the_busy_timeout(monkeypatch, caplog):
     async def scenario(nodes):
         a, b = await nodes.start("a"), await nodes.start("b", ShuffleConfig(busy_timeout_s=100))
