@@ -35,6 +35,7 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom, symptom_of
+from laminar.net.stream import stalled_at
 from laminar.shuffle.fetch.call import Call
 from laminar.shuffle.fetch.connection import Connection, keepalive_of
 from laminar.shuffle.fetch.membership import HolderMembership
@@ -288,8 +289,12 @@ class Holders:
             reason = f"{node} has not answered within busy_timeout_s ({silent_s:g} s)"
             running.end(HolderLostError(reason))
         elif connection is not None:
-            heard = connection.stream.host_heard() is not False
-            if running.keepalive.check(anyio.current_time(), host_responded=heard) is Verdict.DEAD:
+            now, stream = anyio.current_time(), connection.stream
+            heard, stalled = stream.host_heard() is not False, stalled_at(stream)
+            if (
+                running.keepalive.check(now, host_responded=heard, stalled_at=stalled)
+                is Verdict.DEAD
+            ):
                 connection.stream.close()  # the call then dials again
         if silent_s < config.stall_warning_s <= running.silent_s:
             _log.warning(
