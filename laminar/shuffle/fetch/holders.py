@@ -84,6 +84,8 @@ class _Running:
     dials: int = 0
     addresses: int = 1
     failing_since: float = 0.0
+    has_answered: bool = False
+    """Whether a handshake succeeded at the end of the budget. The last attempt may be too short."""
     reads: int = 0
     silent_s: float = 0.0
 
@@ -190,6 +192,7 @@ class Holders:
         if running.budget is None or progress != running.progress:
             running.budget, running.progress = DialBudget(self._config), progress
             running.failures, running.failing_since = 0, anyio.current_time()
+            running.has_answered = False
         return running.budget
 
     async def _back_off(self, running: _Running, cause: Exception, *, has_answered: bool) -> None:
@@ -199,8 +202,10 @@ class Holders:
         budget.spend(pause_s)
         running.failures += 1
         await anyio.sleep(pause_s)
-        if budget.exceeded_s is not None and not budget.allow_last_attempt():
-            raise await self._give_up(running, cause, has_answered=has_answered) from cause
+        if budget.exceeded_s is not None:
+            running.has_answered |= has_answered
+            if not budget.allow_last_attempt():
+                raise await self._give_up(running, cause) from cause
 
     def close(self) -> None:
         """Close the idle connections, and fail the running calls."""
@@ -234,9 +239,7 @@ class Holders:
             detail = cause.detail if isinstance(cause, StreamUntrustedError) else error
             raise HandshakeRefusedError(f"cannot read from {node}: {detail}", peer=node) from error
 
-    async def _give_up(
-        self, running: _Running, cause: Exception, *, has_answered: bool
-    ) -> Exception:
+    async def _give_up(self, running: _Running, cause: Exception) -> Exception:
         """Decide whether the holder is lost. The calls that wait for it end in the same way."""
         node, membership, began = running.call.holder.node, self.membership, running.failing_since
         for _ in range(ceil((began + membership.suspicion_s - anyio.current_time()) / self.tick_s)):
@@ -244,7 +247,7 @@ class Holders:
                 await anyio.sleep(self.tick_s)
         why = f"after {anyio.current_time() - began:.0f} s of trying: {cause}"
         error: Exception = HolderLostError(f"{node} is unreachable {why}")
-        if has_answered or membership.is_alive(node) or _is_local_fault(cause):
+        if running.has_answered or membership.is_alive(node) or _is_local_fault(cause):
             error = PeerUnreachableError(f"cannot read from {node}, which is up, {why}", peer=node)
         elif membership.is_absent(node):  # later calls need not wait again
             membership.confirm_loss(node, running.call.incarnation)
