@@ -63,6 +63,9 @@ class Drop(Struct, frozen=True, array_like=True):
     shuffle: bytes = b""
     """If given, all outputs with this name, in UTF-8, are freed too."""
 
+    def __post_init__(self) -> None:
+        self.shuffle.decode(errors="surrogatepass")  # the decoder refuses an invalid name
+
 
 class Answer(Struct, frozen=True, array_like=True):
     """The body of a BLOCKS frame."""
