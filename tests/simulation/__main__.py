@@ -54,7 +54,17 @@ SCENARIOS = {
     "abandoned": Scenario(abandoned, 200, {"dropped": 0.3, "complete": 0.8}),
     "outages": Scenario(outages, 200, {"false_death": 0.2, "renewed": 0.02}),
     "budgets": Scenario(budgets, 200, {"pause": 0.15, "overtaken": 0.15, "left": 0.1}),
-    "fetches": Scenario(fetches, 500, {"spilled": 0.5, "output_lost": 0.3, "abandoned": 0.3}),
+    "fetches": Scenario(
+        fetches,
+        500,
+        {
+            "spilled": 0.5,
+            "output_lost": 0.3,
+            "abandoned": 0.3,
+            "remote_drop": 0.1,
+            "unreachable": 0.02,
+        },
+    ),
 }
 
 

@@ -1,23 +1,33 @@
 """Reads and copies of retained output under cuts, restarts, drops and cancellation.
 
 Invariant: a read has exactly the model's rows, in order, or names only outputs that are really lost
-or were unreachable. Channels beside it are unaffected, and nothing remains of it.
+or whose holder it could not reach. A holder that is known to be up is never lost. Channels beside
+the read are unaffected, and nothing remains of it.
 """
 
 import gc
 import random
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from itertools import permutations
 from math import inf
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import anyio
 import pyarrow as pa
 
 from laminar.arrow.buffer import blocks
 from laminar.config import ShuffleConfig
-from laminar.errors import LaminarError, OutputLostError
+from laminar.errors import (
+    LaminarError,
+    OutputLostError,
+    PeerUnreachableError,
+    RemoteError,
+    StreamBrokenError,
+)
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
+from laminar.shuffle.fetch import pool
+from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.retained.options import ReadOptions, WriteOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.faults import Faults
@@ -38,9 +48,13 @@ DETECTION_S = 4.0
 """The longest that keepalives, a dial and its backoff add to an outage."""
 LIMIT_S = 300.0
 """Less than ``busy_timeout_s``, so that a read which needs that timeout counts as hung."""
+IDLE_S = 4.0
+"""Short, so that connections also expire between the reads."""
 PARTITIONS = 5
-KILLS = ("restart", "death", "bare receiver")
-OUTAGES = ("cut", "one-way cut", "refusal", "one-way refusal")
+KILLS = ("restart", "death", "power loss", "bare receiver")
+OUTAGES = ("cut", "one-way cut", "refusal", "one-way refusal", "hang-ups", "small packets")
+"""During the last two, handshakes succeed, but requests or their responses fail."""
+PACKET_BYTES_MAX = 250
 
 
 @dataclass
@@ -53,8 +67,9 @@ class Plan:
     """When reads begin. An outage follows the transient faults, whose end would heal it."""
     failure_after_s: float
     duration_s: float
-    membership: bool
-    """Whether the other nodes are told that the victim has died."""
+    membership: str | None
+    """``exact`` reports a death, and suspects a node in an outage; ``alive`` does neither."""
+    delay_s: float
     block_bytes: int
     dictionary: bool
     faults: Faults
@@ -83,10 +98,11 @@ def plan_of(seed: int) -> Plan:
         configs=configs,
         failure=failure,
         victim=rng.choice(nodes),
-        start_s=rng.choice((FAULTS_END_S + 0.1, 8)) * (failure in OUTAGES),
+        start_s=rng.choice((FAULTS_END_S + 0.1, 8)) * (failure in (*OUTAGES, "power loss")),
         failure_after_s=rng.uniform(0.01, 1.0),
         duration_s=rng.choice((rng.random(), 5.0, RECONNECT_S + rng.uniform(-2, 6), 40.0)),
-        membership=rng.random() < 0.3,
+        membership=rng.choice((None, "alive", "exact", "alive")),
+        delay_s=rng.choice((0.01, 0.01, 0.05)),
         block_bytes=rng.choice((700, 3000, 1 << 20)),
         dictionary=rng.random() < 0.3,
         faults=faults,
@@ -101,10 +117,14 @@ class World:
         self.model = []
         """For each task: its rows, and the handles of its output and of its copies."""
         self.lost = set()
+        self.undropped = set()
+        """The outputs whose drop has begun, and is not confirmed."""
         self.services: dict[str, RetainedOutputs] = {}
         self.busy = set(plan.configs)
         self.outage_s = inf, inf
-        """When the victim may count as unreachable."""
+        """When a read may fail because of the victim."""
+        self.broken = set()
+        """The (reader, holder) pairs between which reads fail then."""
 
     async def run(self) -> None:
         async with anyio.create_task_group() as self.tasks:
@@ -122,7 +142,7 @@ class World:
 
     async def inject_faults(self) -> None:
         await self.cluster.inject_faults(self.plan.fault_events)
-        self.network.faults = Faults(delay_s=0.01, jitter_s=0.03)  # so that reads take time
+        self.network.faults = Faults(delay_s=self.plan.delay_s, jitter_s=0.03)  # reads take time
 
     async def inject_failure(self) -> None:
         plan, victim = self.plan, self.plan.victim
@@ -130,18 +150,21 @@ class World:
         if plan.failure in OUTAGES:
             await self.isolate(victim)
         elif plan.failure in KILLS:
+            for other in plan.configs if plan.failure == "power loss" else ():
+                self.network.cut(victim, other)  # so that no reset arrives
             self.network.host(victim).crash()
             self.cluster.scopes[victim].cancel()
             self.lost |= {it for _, handles in self.model for it in handles if it.node == victim}
             del self.services[victim]
             self.busy.discard(victim)
-            for service in self.services.values() if plan.membership else ():
-                service.member_changed(victim, 1, gone=True)
+            self.broken = {(name, victim) for name in plan.configs}
+            self.outage_s = anyio.current_time(), inf
+            self.report_victim(gone=True)
             await anyio.sleep(plan.duration_s)
             if plan.failure == "restart":
                 self.busy.add(victim)
                 self.tasks.start_soon(self.run_node, victim)
-            elif plan.failure != "death":
+            elif plan.failure == "bare receiver":
                 self.tasks.start_soon(self.run_replacement, victim)
 
     async def isolate(self, victim: str) -> None:
@@ -150,15 +173,34 @@ class World:
             self.outage_s = now + RECONNECT_S - DETECTION_S, now + plan.duration_s + DETECTION_S
         ends = [self.rng.randrange(2)] if plan.failure.startswith("one-way") else [0, 1]
         paths = [it for it in permutations(plan.configs, 2) for end in ends if it[end] == victim]
-        for path in paths:
-            if plan.failure.endswith("cut"):
-                self.network.cut(*path, one_way=True)
-            else:
-                self.network.refuse(*path)
-                self.network.reset_connections(*path)
-        await anyio.sleep(plan.duration_s)
+        self.broken = set(paths)
+        if plan.failure.endswith("cut"):  # a connection needs both directions
+            self.broken |= {path[::-1] for path in paths}
+        elif plan.failure == "hang-ups":
+            self.broken = {path for path in paths if path[1] == victim}
+        self.report_victim(gone=False)
+        with ExitStack() as patches:
+            if plan.failure == "hang-ups":
+                hang_up = Mock(side_effect=StreamBrokenError("a hang-up"))
+                patches.enter_context(patch.object(self.services[victim]._server, "_send", hang_up))
+            for path in paths:
+                if plan.failure.endswith("cut"):
+                    self.network.cut(*path, one_way=True)
+                elif plan.failure.endswith("refusal"):
+                    self.network.refuse(*path)
+                    self.network.reset_connections(*path)
+                elif plan.failure == "small packets":
+                    self.network.drop_large(*path, PACKET_BYTES_MAX)
+            await anyio.sleep(plan.duration_s)
         for path in paths:
             self.network.heal(*path)
+
+    def report_victim(self, *, gone: bool) -> None:
+        """An exact membership takes the victim for dead, or else it and the others for suspect."""
+        for name, service in self.services.items() if self.plan.membership == "exact" else ():
+            for other in self.plan.configs:
+                if (name, other) in self.broken and name != other:
+                    service.member_changed(other, 1, gone=gone)
 
     async def run_replacement(self, name: str) -> None:
         async with self.cluster.process(name):
@@ -170,6 +212,8 @@ class World:
             self.cluster.process(name) as process,
             RetainedOutputs(process.sender, process.receiver, rng) as self.services[name],
         ):
+            for member in self.plan.configs if self.plan.membership else ():
+                self.services[name].member_changed(member, 1, gone=False, is_alive=True)
             for _ in range(rng.randint(1, 2)):
                 await self.write(name)
             await anyio.sleep_until(self.plan.start_s)
@@ -210,9 +254,17 @@ class World:
         self.network.fired.update(["spilled"] * bool(self.services[name].store.sizes()[2]))
 
     async def drop(self, name: str) -> None:
-        output = self.rng.choice([it for _, each in self.model for it in each if it.node == name])
+        output = self.rng.choice([it for _, each in self.model for it in each])
+        began_s = anyio.current_time()
         self.lost.add(output)
-        await self.services[name].drop_output(output)
+        self.undropped.add(output)
+        try:
+            await self.services[name].drop_outputs([output])
+        except RemoteError as error:
+            require(self.is_broken(name, output.node, began_s), "reporting", f"{name}: {error}")
+        else:
+            self.undropped.discard(output)
+            self.network.fired.update(["remote_drop"] * (output.node != name))
 
     async def copy(self, name: str) -> None:
         (_, handles), began_s = self.rng.choice(self.model), anyio.current_time()
@@ -222,7 +274,7 @@ class World:
                 handles.append(
                     await self.services[name].copy(source, WriteOptions(memory_limit=limit))
                 )
-        except OutputLostError as error:
+        except RemoteError as error:
             self.check_error(name, [source], error, began_s)
 
     async def merge(self, name: str) -> None:
@@ -233,7 +285,7 @@ class World:
         try:
             with anyio.move_on_after(rng.choice((0.05, inf, inf))):
                 merged = await service.merge(chosen, options)
-        except OutputLostError as error:
+        except RemoteError as error:
             self.check_error(name, chosen, error, began_s)
         if merged is not None:
             found = await service.read(ReadOptions.of(merged)).read_all()
@@ -263,7 +315,7 @@ class World:
             if row["partition"] == at
         ]
         reader, found = self.services[name].read(ReadOptions.of(list(chosen), wanted)), []
-        self.network.fired.update(["read_ahead"] * bool(reader._read.ready_rows))
+        self.network.fired.update(["read_ahead"] * any(part.answer for part in reader._read.parts))
         try:
             with anyio.move_on_after(rng.random() / 5 if rng.random() < 0.2 else inf) as scope:
                 await self.drain(reader, found)
@@ -272,7 +324,7 @@ class World:
                 self.network.fired["abandoned"] += 1
                 if rng.random() < 0.5:
                     await reader.aclose()
-        except OutputLostError as error:
+        except RemoteError as error:
             self.check_error(name, chosen, error, began_s)
         require(found == expected[: len(found)], "order", f"{name}: other rows than were written")
 
@@ -315,28 +367,47 @@ class World:
 
     # -- the oracle ----------------------------------------------------------------------
 
-    def check_error(self, name: str, outputs, error: OutputLostError, began_s: float) -> None:
-        self.network.fired["output_lost"] += 1
-        now = anyio.current_time()
-        outage = self.outage_s[0] <= now and began_s <= self.outage_s[1]
-        require(error.outputs and set(error.outputs) <= set(outputs), "reporting", str(error))
-        for output in error.outputs:
-            cut_off = outage and output.node != name and self.plan.victim in (name, output.node)
-            detail = f"{name} could read {output} from {began_s:.2f} to {now:.2f} s: {error}"
-            require(output in self.lost or cut_off, "reporting", detail)
+    def is_broken(self, reader: str, holder: str, began_s: float) -> bool:
+        """Whether a call since ``began_s`` may have failed. The opposite path does not matter."""
+        during = self.outage_s[0] <= anyio.current_time() and began_s <= self.outage_s[1]
+        return during and reader != holder and (reader, holder) in self.broken
+
+    def check_error(self, name: str, outputs, error: RemoteError, began_s: float) -> None:
+        plan = self.plan
+        detail = f"{name}, from {began_s:.2f} to {anyio.current_time():.2f} s: {error!r}"
+        is_up = plan.membership == "alive" or plan.failure in OUTAGES[-2:]
+        if isinstance(error, OutputLostError):
+            self.network.fired["output_lost"] += 1
+            require(error.outputs and set(error.outputs) <= set(outputs), "reporting", detail)
+            for output in set(error.outputs) - self.lost:
+                require(self.is_broken(name, output.node, began_s), "reporting", detail)
+                require(not is_up, "reporting", f"a holder that is up is lost: {detail}")
+            return
+        self.network.fired["unreachable"] += 1
+        require(isinstance(error, PeerUnreachableError), "reporting", detail)
+        require(not getattr(error, "outputs", None), "reporting", detail)
+        require(error.peer in {output.node for output in outputs}, "reporting", detail)
+        require(is_up and self.is_broken(name, error.peer, began_s), "reporting", detail)
 
     async def check_leaks(self) -> None:
-        await anyio.sleep(RECONNECT_S + 2 * DETECTION_S)
+        for output in self.undropped:
+            if output.node in self.services:
+                self.services[output.node].store.drop(output._location.id)
+        await anyio.sleep(IDLE_S + RECONNECT_S + 2 * DETECTION_S)
         for name, service in self.services.items():
-            fetcher, process = service.fetcher, self.cluster.running[name]
-            if any(read.plan.reserved_bytes for read in fetcher._reads):
+            fetcher, server = service.fetcher, service._server
+            process, memory = self.cluster.running[name], NetworkMemory.of(self.plan.configs[name])
+            if fetcher._free_bytes() != memory.prefetch_bytes:
                 gc.collect()
             kept = {it for _, each in self.model for it in each if it.node == name} - self.lost
             left = {
                 "outputs": len(service.store._outputs) - len(kept),
-                "prefetched bytes": sum(read.plan.reserved_bytes for read in fetcher._reads),
-                "awaited holders": len(fetcher._holders),
-                "served peers": len(service._server._waiting),
+                "prefetched bytes": memory.prefetch_bytes - fetcher._free_bytes(),
+                "calls": len(fetcher.holders._running),
+                "pools": len(fetcher.holders.pools.by_holder),
+                "extra connections": fetcher.holders.pools._extra_count,
+                "served connections": len(server._readers),
+                "served bytes": memory.serve_bytes - server._free_bytes,
                 "bytes to send": process.sender.statistics().memory_bytes,
                 "frames": sum(len(inbox._items()) for inbox in process.receiver._inboxes),
             }
@@ -348,5 +419,8 @@ class World:
 
 def run_seed(seed: int) -> Outcome[None]:
     plan = plan_of(seed)
-    with patch.object(blocks, "BLOCK_BYTES", plan.block_bytes):
+    with (
+        patch.object(blocks, "BLOCK_BYTES", plan.block_bytes),
+        patch.multiple(pool, IDLE_S=IDLE_S, EXTRA_IDLE_S=IDLE_S / 4),
+    ):
         return run_plan(World, plan, LIMIT_S)

@@ -10,12 +10,16 @@ from laminar.shuffle.exchange.exchange import Exchange
 from laminar.shuffle.exchange.input import ExchangeInput
 from laminar.shuffle.exchange.input_monitor import InputMonitor
 from laminar.shuffle.exchange.roles import Roles
+from laminar.shuffle.fetch.holders import Holders
+from laminar.shuffle.fetch.pool import Pools
 from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.unopened import DroppedInputs, UnopenedExchanges
 from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.receiver import ShuffleReceiver
+from laminar.shuffle.retained.fetch import Fetch
 from laminar.shuffle.retained.fetcher import Fetcher
+from laminar.shuffle.retained.server import BlockServer
 from tests.simulation import abandoned, budgets, disagreements, fetches, outages, restarts, roles
 from tests.simulation.ledger import Violation
 from tests.simulation.test_planted_bugs import plant
@@ -185,25 +189,49 @@ BUGS = {
         (ReceiveBudget.update, "channel.requested = channel.granted = 0", "channel.requested = 0"),
         {"leak"},
     ),
-    "a silent holder is not probed": (
+    "a repeated request does not skip its rows": (
         fetches.run_seed,
-        (Fetcher._check_holders, "self._send(peer, pending=None)", "pass"),
+        (Fetch.request, "if self.rows else", "if False else"),
+        {"order", "reporting"},
+    ),
+    "a silent host is never noticed": (
+        fetches.run_seed,
+        (Holders._check_call, "stream.host_heard() is not False", "True"),
         {"hang", "leak"},
+    ),
+    "a holder that is alive is lost": (
+        fetches.run_seed,
+        (Holders._give_up, "or membership.is_alive(node)", ""),
+        {"reporting"},
+    ),
+    "a holder that completes handshakes is lost": (
+        fetches.run_seed,
+        (Holders._repeat, "has_answered=True", "has_answered=False"),
+        {"reporting"},
     ),
     "a loss names the outputs of other holders": (
         fetches.run_seed,
-        (Fetcher._mark_holder_lost, "if output.node == error.peer", "if True"),
+        (
+            Fetcher._find_losses,
+            "self.holders.membership.is_lost(location.node, location.incarnation)",
+            "True",
+        ),
         {"reporting"},
     ),
     "a read ends when its last part is requested": (
         fetches.run_seed,
-        (Fetcher.take_nowait, "if plan.done", "if plan._next_part is None"),
+        (Fetcher.take, "if parts := read.parts:", "if (parts := read.parts) and read.later_parts:"),
         {"loss", "reporting"},
     ),
-    "a flush waits for the internal channels": (
+    "an idle connection stays open": (
         fetches.run_seed,
-        (OutboundChannel.__init__, "name in INTERNAL_CHANNELS", "False"),
-        {"isolation", "reporting"},
+        (Pools.expire, "connection.idle_s += elapsed_s", "pass"),
+        {"leak"},
+    ),
+    "a holder keeps the memory of its frames": (
+        fetches.run_seed,
+        (BlockServer._respond, "self._free_bytes += used_bytes", "pass"),
+        {"leak"},
     ),
 }
 
@@ -217,7 +245,8 @@ def test_a_bug_can_still_be_planted(monkeypatch, name):
 @pytest.mark.parametrize(("run", "patch", "invariants"), BUGS.values(), ids=BUGS)
 def test_a_planted_bug_is_found(monkeypatch, run, patch, invariants):
     plant(monkeypatch, *patch)
-    seeds = range({roles.run_seed: 200, disagreements.run_seed: 1000}.get(run, 40))
+    counts = {roles.run_seed: 200, fetches.run_seed: 400, disagreements.run_seed: 1000}
+    seeds = range(counts.get(run, 40))
     with pytest.raises(Violation) as caught:
         list(map(run, seeds))
     assert caught.value.invariant in invariants
