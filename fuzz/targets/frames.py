@@ -148,4 +148,9 @@ def seeds() -> Iterator[tuple[str, bytes]]:
     yield "cut", b"\x03\x10\x20\x30" + stream[:200]
     yield "large-body", b"\x03\xff\xff\xff" + encode_frame(Kind.DATA, b"f" * 1000, sequence=1)
     yield "oversized", b"\x03\xff\xff\xff" + encode_frame(Kind.DATA, b"f" * 1025, sequence=1)
+    fetch_frames = (encode_frame(kind, b"\x90") for kind in (Kind.FETCH, Kind.DROP, Kind.BLOCKS))
+    yield (
+        "fetch-kinds",
+        b"\x02\xff\xff\xff" + b"".join(fetch_frames) + encode_frame(Kind.BLOCKS + 1),
+    )
     yield "unknown-kind", b"\x02\xff\xff\xff" + encode_frame(9)

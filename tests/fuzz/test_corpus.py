@@ -7,7 +7,6 @@ import sys
 
 import msgspec
 import pytest
-from laminar.shuffle.retained.read_plan import ReadPlan
 
 from fuzz.invariants import InvariantError
 from fuzz.minimise import minimise, wait_status
@@ -30,6 +29,9 @@ from laminar.security.datagram_seal import DatagramSealer
 from laminar.security.replay_window import ReplayWindow
 from laminar.shuffle import window
 from laminar.shuffle.inbound import session
+from laminar.shuffle.retained.fetch import Fetch
+from laminar.shuffle.retained.read import Read
+from laminar.shuffle.retained.store import OutputStore
 from laminar.wire import control, frames
 from tests.simulation.test_planted_bugs import plant
 
@@ -160,8 +162,21 @@ class TestPlantedBugs:
         assert "without a grant" in str(self.replay_error("outbound"))
 
     def test_short_response_accepted(self, monkeypatch):
-        monkeypatch.setattr(ReadPlan, "_advance", lambda *args: True)
+        plant(monkeypatch, Read.take, "if part.rows:", "if False:")
         assert "a read of" in str(self.replay_error("fetch"))
+
+    def test_long_response_accepted(self, monkeypatch):
+        plant(monkeypatch, Fetch.on_frame, "rows > self._rows_max or ", "")
+        assert "too many rows" in str(self.replay_error("fetch"))
+
+    def test_request_served_from_its_first_row(self, monkeypatch):
+        plant(
+            monkeypatch,
+            OutputStore.select,
+            "ranges, start, stop - start",
+            "ranges, 0, stop - start",
+        )
+        assert "not requested" in str(self.replay_error("fetch"))
 
     def test_header_with_another_schema_accepted(self, monkeypatch):
         monkeypatch.setattr(BlockDecoder, "_checked", lambda _, batch: batch)
