@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from operator import is_
 from types import NoneType
-from typing import Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
@@ -64,7 +64,8 @@ class WriteOptions(NamedTuple):
         is_plain = is_plain and all(
             type(it) is str for it in (by if type(by) is tuple else [by or ""])
         )
-        return (_cached_routing if is_plain else _routing)(key, broadcast)
+        routing: Routing = (_cached_routing if is_plain else _routing)(key, broadcast)
+        return routing
 
     def routing_over(
         self, node: NodeId, nodes: Sequence[str], *, broadcast: bool, gather: str | None
@@ -88,7 +89,7 @@ def _routing(options: WriteOptions, broadcast: bool) -> Routing:
     return options.routing_over(NodeId("holder"), ["holder"], broadcast=broadcast, gather=None)
 
 
-_cached_routing: Final[Callable[[WriteOptions, bool], Routing]] = lru_cache(16)(_routing)
+_cached_routing: Final[Any] = lru_cache(16)(_routing)
 
 
 class ReadOptions(NamedTuple):

@@ -247,7 +247,7 @@ def test_a_holder_whose_data_connections_are_at_their_limit_is_read():
                 await anyio.sleep(1)
             assert [sender.is_alive("h") for sender in senders] == [True, False]
             assert await read(reader, await write(holder, table(5))) == table(5)
-            await senders[0].__aexit__(None, None, None)  # so that the other can deliver
+            senders[1].close_channel("h", "rows", drop=True)
 
     run(scenario)
 
