@@ -15,6 +15,7 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError
 from laminar.model import Incarnation, NodeId
 from laminar.shuffle.outbound.budget import SendBudget
+from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, Frame, Kind, encode_preface
@@ -67,6 +68,13 @@ class _Connection:
             expect(self._sent[number] <= self._granted[number], "data without a grant")
 
 
+def _push_data(channel: OutboundChannel, size: int) -> None:
+    """Queue a frame of exactly ``size`` bytes, which is smaller than any encoded batch."""
+    header = HEADER.pack(size, Kind.DATA, 0, channel.number, channel.window.next_sequence)
+    channel.window.push(size, HEADER_BYTES + size, (header, bytes(size)))
+    channel.settle()
+
+
 def check(data: bytes) -> None:
     """Run the steps up to the first protocol error."""
     source, budget = ByteCursor(data), SendBudget(CONFIG)
@@ -79,7 +87,7 @@ def check(data: bytes) -> None:
             value = source.u64() if action & 0x80 else source.u8()
             if action % 4 == SEND:
                 channel, size = channels[number % 2], 1 + value % 256
-                channel.push_bytes([bytes(size)], size, None)
+                _push_data(channel, size)
                 session.scheduler.add(channel)
             elif action % 4 == WELCOME:
                 connection = _Connection(session, value, number)

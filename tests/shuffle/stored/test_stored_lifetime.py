@@ -8,6 +8,7 @@ import threading
 from contextlib import suppress
 
 import anyio
+import pyarrow as pa
 import pytest
 
 import laminar
@@ -248,14 +249,14 @@ def test_a_silent_store_does_not_delay_the_reads_of_another(monkeypatch, tmp_pat
 def test_a_fork_cannot_continue_the_read_of_its_parent(tmp_path):
     outputs = [laminar.write_shuffle("s", table(5), store=tmp_path) for _ in range(2)]
     with laminar.read_shuffle(outputs) as reader:
-        reader.read_next_batch()
+        first = pa.Table.from_batches([reader.read_next_batch()])  # of one output, or of both
         if not (child := os.fork()):
             try:
                 reader.read_all()
             finally:
                 os._exit(not isinstance(sys.exception(), laminar.ClosedError))
         assert os.waitpid(child, 0)[1] == 0
-        assert reader.read_all() == table(5)
+        assert pa.concat_tables([first, reader.read_all()]) == pa.concat_tables([table(5)] * 2)
 
 
 def test_a_read_times_out_and_a_closed_reader_raises(monkeypatch, tmp_path):
