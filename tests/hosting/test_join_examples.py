@@ -72,12 +72,11 @@ def test_only_the_tasks_of_a_killed_worker_run_again(kind, tables, tmp_path):
     writes = {(table, n) for table in tpch_join.COLUMNS for n in range(tpch_join.SPLITS)}
     lost = {task for pid, task in started if pid == victim} & writes
     assert set() < lost < writes
-    # A join task fails once for each of its two reads that has lost outputs.
-    failures = len({table for table, _ in lost})
+    # A join task fails only once, because its error names the lost outputs of both reads.
     assert Counter(task for _, task in started) == {
         **{task: 1 + (task in lost) for task in writes},
         **{
-            ("join", partition): 1 + failures * (partition >= JOINED_BEFORE_KILL)
+            ("join", partition): 1 + (partition >= JOINED_BEFORE_KILL)
             for partition in range(tpch_join.PARTITIONS)
         },
     }
