@@ -108,7 +108,7 @@ class _Scans:
         self._latest = fetcher.open(options, thread.post_unless_ended)
         self._unused = [self._latest]
         self._reads = {self._latest}
-        """Those that have not ended."""
+        """The reads in progress."""
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yield all rows, in a new pass."""

@@ -27,7 +27,7 @@ class Holder(NamedTuple):
 
     node: NodeId
     addr: str
-    """Its advertised address; empty if only the membership can tell."""
+    """The holder's advertised address; empty if only the membership can tell."""
     cluster: str = ""
 
 

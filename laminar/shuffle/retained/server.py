@@ -178,7 +178,7 @@ class BlockServer:
             self._store.drop_all(self._store.list_outputs(name))
 
     async def _respond(self, reader: _Reader, request_frame: Frame) -> None:
-        """Send the response frame by frame. Each selects its rows anew, so it pins no others."""
+        """Send the response. Rows are selected for one frame at a time, so the rest can spill."""
         config, rule, (kind, _, _, _, body) = self._config, reader.rule, request_frame
         if reader.age_s >= config.connection_age_max_s:
             raise StreamClosedError("it has reached connection_age_max_s")
