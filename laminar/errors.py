@@ -202,6 +202,9 @@ class OutputLostError(RemoteError):
 class HandshakeRefusedError(RemoteError):
     """The peer rejected the handshake. The message includes its reason."""
 
+    reason = ""
+    """The first word of the peer's reason, such as ``cluster``, if a dial has received one."""
+
 
 class ProtocolError(RemoteError):
     """The peer violated the protocol, and the connection or channel was closed.

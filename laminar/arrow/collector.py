@@ -51,9 +51,12 @@ class Collector:
         """The leading batches that are concatenated already."""
         self._dictionaries: dict[int, int] = {}
 
-    def added_bytes(self, batch: pa.RecordBatch) -> int:
-        """The size of ``batch``, with the dictionaries that the last counted one did not have."""
-        size = self.concatenator.size_of(batch)
+    def added_bytes(self, batch: pa.RecordBatch, rows_bytes: int = 0) -> int:
+        """The size of ``batch``, with the dictionaries that the last counted one did not have.
+
+        ``rows_bytes`` is its size without any, if known. Measuring a slice copies its offsets.
+        """
+        size = rows_bytes or self.concatenator.size_of(batch)
         if not self.concatenator.encoded_columns:
             return size
         known, found = self._dictionaries, self.concatenator.dictionary_buffers(batch)
@@ -64,9 +67,9 @@ class Collector:
         if self.concatenator.encoded_columns:
             self._dictionaries = self.concatenator.dictionary_buffers(batch)
 
-    def measure(self, batch: pa.RecordBatch) -> int:
+    def measure(self, batch: pa.RecordBatch, rows_bytes: int = 0) -> int:
         """The :meth:`added_bytes` of a batch that will certainly be added."""
-        size = self.added_bytes(batch)
+        size = self.added_bytes(batch, rows_bytes)
         self.count_dictionaries(batch)
         return size
 

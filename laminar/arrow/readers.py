@@ -113,7 +113,7 @@ class RepeatableReader(pa.ipc.RecordBatchStreamReader):
 
     A reader from ``from_batches`` cannot tell that it is read twice, and Python can subclass only
     the IPC reader. Its stream serves just the native code that bypasses these methods.
-    ``refusal`` makes the error from its reason.
+    ``refusal`` makes the error from its reason. ``encoded_schema`` spares ``schema.serialize()``.
     """
 
     def __init__(
@@ -121,10 +121,13 @@ class RepeatableReader(pa.ipc.RecordBatchStreamReader):
         schema: pa.Schema,
         batches: Callable[[], Iterator[pa.RecordBatch]],
         refusal: Callable[[str], Exception],
+        encoded_schema: bytes = b"",
     ) -> None:
         self._cursor = _Cursor(schema, batches, refusal)
         stream: Any = _IpcStream(self._cursor)
+        stream.read = io.BytesIO(encoded_schema or schema.serialize()).read  # until it is open
         super().__init__(pa.PythonFile(stream, "r"), options=_READ_OPTIONS)
+        del stream.read
 
     @property
     def schema(self) -> pa.Schema:
@@ -242,20 +245,22 @@ class _Iteration(Iterator[pa.RecordBatch]):
         return next(self._batches)
 
 
-class _IpcStream(io.RawIOBase):
-    """The batches of a cursor as an IPC stream, encoded on demand.
+class _IpcStream:
+    """The batches of a cursor as an IPC stream without its schema, encoded on demand.
 
     Arrow's decoder is not thread-safe, so a thread is refused while another is within a batch.
     """
 
+    closed = False
+
     def __init__(self, cursor: _Cursor) -> None:
         self._cursor = cursor
-        self._unread = memoryview(cursor.schema.serialize())
-        self._owner = {"thread": get_ident()}
+        self._unread = memoryview(b"")
+        self._owner: dict[str, int] = {}
         """The thread that is within a batch, if any. ``setdefault`` claims it atomically."""
 
-    def readable(self) -> bool:
-        return True
+    def close(self) -> None:
+        self.closed = True
 
     def read(self, size: int = -1, /) -> bytes:
         if not size:

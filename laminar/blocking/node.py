@@ -242,11 +242,39 @@ class BlockingNode:
     ) -> None:
         """Free ``outputs`` wherever they are; see :meth:`Node.drop_outputs`."""
         handles = as_handle_list(outputs)  # the user's iterator runs in the calling thread
-        self._thread.call(partial(self._source.drop_outputs, handles, store=store))
+        own = [self._retained.store.runs_of(handle._location.id) for handle in handles]
+        self._drop(partial(self._source.drop_outputs, handles, store=store), own)
+
+    @checks_arguments()
+    def drop_output(self, output: ShuffleOutput) -> None:
+        """Free one of this node's outputs, or a stored output; see :meth:`Node.drop_output`."""
+        own = [self._retained.store.runs_of(output._location.id)]
+        self._drop(partial(self._source.drop_output, output), own)
+
+    @checks_arguments(name="to drop one output, call drop_output")
+    def drop_shuffle(
+        self, name: str, *, everywhere: bool = False, store: StorePath | None = None
+    ) -> None:
+        """Free this node's outputs of that ``name``; see :meth:`Node.drop_shuffle`."""
+        is_local = not everywhere and store is None
+        own = [output.runs() for output in self._retained.store.list_outputs(name) if is_local]
+        self._drop(
+            partial(self._source.drop_shuffle, name, everywhere=everywhere, store=store), own
+        )
+
+    def _drop(self, drop: Callable[[], Awaitable[None]], own: list[Any]) -> None:
+        """Keep the ``own`` runs until ``drop`` returns, unless it may wait for another machine.
+
+        Arrow's allocator reuses their pages only if the thread that wrote them frees them.
+        """
+        if None in own:
+            own.clear()
+        try:
+            self._thread.call(drop)
+        finally:
+            own.clear()
 
     list_outputs = blocking(Node.list_outputs)
-    drop_shuffle = blocking(Node.drop_shuffle)
-    drop_output = blocking(Node.drop_output)
     statistics = blocking(Node.statistics)
 
     @checks_arguments()

@@ -55,7 +55,7 @@ class BlockingShuffleReader(RepeatableReader):
         timeout_s: float | None = None,
     ) -> None:
         self._scans = scans = _Scans(thread, fetcher, options, checked_timeout(timeout_s))
-        super().__init__(options.schema, scans.batches, _refusal)
+        super().__init__(options.schema, scans.batches, _refusal, options.encoded_schema)
 
     def __enter__(self) -> Self:
         self._scans.interrupts = []

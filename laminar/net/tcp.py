@@ -55,6 +55,8 @@ _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 _BLOCKING_TIMEOUT = struct.pack("ll", 0, 20_000)
 """20 ms as a ``struct timeval``: the longest system call, between checks of the deadline."""
 
+_DONT_WAIT, _WAIT_ALL = int(socket.MSG_DONTWAIT), int(socket.MSG_WAITALL)
+
 CALLS_BEFORE_YIELD = 16
 """Consecutive system calls without blocking after which the task yields to the event loop."""
 
@@ -78,9 +80,7 @@ class TcpStream:
         self._calls = 0
         self.thread_deadline: float | None = None
         """Set while a thread uses the stream without an event loop."""
-        self._receive_flags, self._blocks = 0, False
-        for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
-            sock.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
+        self._receive_flags = _DONT_WAIT
         self._segments = _segments_received(sock)
         _keep_alive(sock, PROBES if self._segments is None else PROBES_MAX)
 
@@ -89,7 +89,7 @@ class TcpStream:
         while pending:
             batch = pending[:IOV_MAX]
             try:
-                sent = self._socket.sendmsg(batch)
+                sent = self._socket.sendmsg(batch, (), _DONT_WAIT)
             except BlockingIOError:
                 await self._wait(anyio.wait_writable)
                 continue
@@ -170,9 +170,10 @@ class TcpStream:
         if self.thread_deadline is not None:
             if until_ready is anyio.wait_writable or time.monotonic() >= self.thread_deadline:
                 raise DeadlineError
-            if not self._blocks:  # only now, because each system call releases the GIL
-                self._blocks = True
-                self._socket.setblocking(True)
+            # This stays for later calls. Only uvloop undoes it, whenever it waits for the socket.
+            for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+                self._socket.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
+            self._socket.setblocking(True)
             return
         try:
             await until_ready(self._socket)
@@ -192,11 +193,8 @@ class TcpStream:
 
         If it ``fills`` its buffer, it returns less only after a timeout. A send does not wait.
         """
-        self.thread_deadline, self._receive_flags = deadline, socket.MSG_WAITALL * fills
-        self._calls = 0
-        if self._blocks and deadline is None and not self._closed:
-            self._socket.setblocking(False)
-        self._blocks = False
+        self.thread_deadline, self._calls = deadline, 0
+        self._receive_flags = _DONT_WAIT if deadline is None else _WAIT_ALL * fills
 
     def _translate(self, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:

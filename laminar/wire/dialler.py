@@ -118,7 +118,9 @@ class Dialler:
         (frame, *more), decoder = await introduce(stream, hello, self._credentials.keys)
         if frame.kind == Kind.CLOSE:
             reason = control.decode_close(frame.body_bytes()).reason
-            raise HandshakeRefusedError(f"peer {peer} refused the connection: {reason}")
+            refusal = HandshakeRefusedError(f"peer {peer} refused the connection: {reason}")
+            refusal.reason = reason.partition(":")[0]
+            raise refusal
         if purpose is Purpose.PROBE:
             return Dialled(stream, decoder, NO_INCARNATION, [frame, *more])
         if frame.kind != Kind.WELCOME:

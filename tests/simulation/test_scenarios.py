@@ -196,7 +196,7 @@ BUGS = {
     ),
     "a silent host is never noticed": (
         fetches.run_seed,
-        (Holders._check_call, "stream.host_heard() is not False", "True"),
+        (Holders._check_call, "is_dead(connection.stream, running.keepalive)", "False"),
         {"hang", "leak"},
     ),
     "a holder that is alive is lost": (

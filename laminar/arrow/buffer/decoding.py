@@ -6,7 +6,7 @@ of decoding a block follows the size of its rows, however large its dictionaries
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate, groupby
 from typing import Any, Final, NamedTuple
 
@@ -173,11 +173,12 @@ class BlockDecoder:
         return with_schema(batch, self._schema)
 
 
-def serialized(pieces: list[Piece], concatenator: Concatenator) -> list[tuple[pa.Buffer, int]]:
+def serialized(pieces: list[Piece], concatenator: Concatenator) -> Iterator[tuple[pa.Buffer, int]]:
     """Encode slices of sorted runs, each with its rows. Small ones are joined, which costs less."""
     alone_bytes = UNCOPIED_GRAINS * concatenator.grain_bytes
-    batches = joined(pieces, concatenator, JOINED_BYTES_MAX, alone_bytes)
-    return [(concatenator.trim(batch).serialize(), batch.num_rows) for batch in batches]
+    for batch in joined(pieces, concatenator, JOINED_BYTES_MAX, alone_bytes):
+        # One at a time, so that each is still in the CPU's cache for its checksum.
+        yield concatenator.trim(batch).serialize(), batch.num_rows
 
 
 def excerpt(block: Block, spans: Sequence[tuple[int, int]], concatenator: Concatenator) -> Block:

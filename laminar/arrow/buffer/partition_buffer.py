@@ -253,17 +253,19 @@ class PartitionBuffer:
         else:
             self._add(segment_of(batch, np.repeat(partitions, stops - starts)))
 
-    def _add_rows(self, batch: pa.RecordBatch, numbers: Numbers, *, borrowed: bool) -> None:
-        """For shuffles: add rows by their partition ``numbers``; ``borrowed`` ones are copied."""
+    def _add_rows(self, batch: pa.RecordBatch, numbers: Numbers, *, borrowed: bool) -> int:
+        """For shuffles: add rows by partition ``numbers``, copied if ``borrowed``; their size."""
         self._fixed.check(batch.schema)
-        if batch.num_rows:
-            if self._is_retained:  # its rows are read only from blocks
-                batch = self._concatenator.for_sorting(batch)
-            segment = segment_of(batch, numbers)
-            if borrowed and segment.batch is batch:
-                own = self._concatenator.copy(batch)
-                segment = Segment(own, segment.by_partition, size_of(own))
-            self._add(segment)
+        if not batch.num_rows:
+            return 0
+        if self._is_retained:  # its rows are read only from blocks
+            batch = self._concatenator.for_sorting(batch)
+        segment = segment_of(batch, numbers)
+        if borrowed and segment.batch is batch:
+            own = self._concatenator.copy(batch)
+            segment = Segment(own, segment.by_partition, size_of(own))
+        self._add(segment)
+        return segment.size_bytes
 
     def _add(self, segment: Segment) -> None:
         with self._lock:

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from laminar.config import ShuffleConfig
 from laminar.errors import ProtocolError, StreamBrokenError
-from laminar.net.stream import ByteStream
+from laminar.net.stream import ByteStream, stalled_at
 from laminar.net.tcp import PROBE_S
 from laminar.net.tls import observe_reads
 from laminar.shuffle.compression.link_meter import LinkMeter
@@ -24,13 +24,20 @@ from laminar.shuffle.fetch.messages import ANSWER_BYTES_MAX, decode_answer
 from laminar.shuffle.offload import offload
 from laminar.wire import control
 from laminar.wire.frames import HEADER, HEADER_BYTES, Flag, Kind, encode_frame
-from laminar.wire.keepalive import Keepalive
+from laminar.wire.keepalive import Keepalive, Verdict
 
 
 def keepalive_of(config: ShuffleConfig, interval_s: float) -> Keepalive:
     """Nothing pings on a fetch connection, so a quiet host has only the kernel's probes."""
     timeout_s = max(config.keepalive_timeout_s, 2 * PROBE_S)
     return Keepalive(interval_s, timeout_s, anyio.current_time(), config.busy_timeout_s)
+
+
+def is_dead(stream: ByteStream, keepalive: Keepalive) -> bool:
+    """Check either end of a fetch connection. Call this once per interval of ``keepalive``."""
+    now, is_heard = anyio.current_time(), stream.host_heard() is not False
+    verdict = keepalive.check(now, host_responded=is_heard, stalled_at=stalled_at(stream))
+    return verdict is Verdict.DEAD
 
 
 class Connection:

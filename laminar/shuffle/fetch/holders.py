@@ -35,16 +35,15 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom, symptom_of
-from laminar.net.stream import stalled_at
 from laminar.shuffle.fetch.call import Call
-from laminar.shuffle.fetch.connection import Connection, keepalive_of
+from laminar.shuffle.fetch.connection import Connection, is_dead, keepalive_of
 from laminar.shuffle.fetch.membership import HolderMembership
 from laminar.shuffle.fetch.messages import invalid_data_error
 from laminar.shuffle.fetch.pool import Pool, Pools
 from laminar.support.backoff import backoff_s
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import Dialler
-from laminar.wire.keepalive import Keepalive, Verdict
+from laminar.wire.keepalive import Keepalive
 from laminar.wire.messages import Purpose
 
 _log = logging.getLogger(__name__)
@@ -219,8 +218,9 @@ class Holders:
     def _check_dial_failure(self, call: Call, error: Exception) -> None:
         """Raise if ``error`` shows that no further attempt can succeed."""
         node, cause = call.holder.node, error.__cause__
+        refused_for = error.reason if isinstance(error, HandshakeRefusedError) else ""
         is_other_node = isinstance(error, ProtocolError) and error.reason == "identity"
-        if call.holder.cluster == self._config.cluster and _is_refusal(error, "cluster"):
+        if call.holder.cluster == self._config.cluster and refused_for == "cluster":
             is_other_node = True
         is_closed = is_other_node or symptom_of(error) is Symptom.REFUSED
         is_refusal = isinstance(cause, StreamUntrustedError) or not (
@@ -233,7 +233,7 @@ class Holders:
         ):
             self.membership.confirm_loss(node, call.incarnation)
             raise HolderLostError(GONE.format(node)) from error
-        if _is_refusal(error, "purpose"):
+        if refused_for == "purpose":
             raise HolderLostError(f"{node} has no retained output") from error
         if is_refusal:
             detail = cause.detail if isinstance(cause, StreamUntrustedError) else error
@@ -262,8 +262,9 @@ class Holders:
         if self.membership.is_alive(node) or self.membership.is_lost(node, call.incarnation):
             return False
         return any(
-            it.call is call and it.connection is None and not (it.budget and it.budget.accepted)
-            for it in self._running
+            running.connection is None and not (running.budget and running.budget.accepted)
+            for running in self._running
+            if running.call is call
         )
 
     def check(self) -> None:
@@ -271,7 +272,7 @@ class Holders:
         self.membership.advance(self.tick_s)
         for running in self._running:
             self._check_call(running)
-        busy = {each for running in self._running for each in (running.pool, running.connection)}
+        busy = {used for running in self._running for used in (running.pool, running.connection)}
         self.pools.expire(self.tick_s, busy)
 
     def _check_call(self, running: _Running) -> None:
@@ -291,24 +292,14 @@ class Holders:
         elif silent_s >= config.busy_timeout_s:
             reason = f"{node} has not answered within busy_timeout_s ({silent_s:g} s)"
             running.end(HolderLostError(reason))
-        elif connection is not None:
-            now, stream = anyio.current_time(), connection.stream
-            heard, stalled = stream.host_heard() is not False, stalled_at(stream)
-            if (
-                running.keepalive.check(now, host_responded=heard, stalled_at=stalled)
-                is Verdict.DEAD
-            ):
-                connection.stream.close()  # the call then dials again
+        elif connection is not None and is_dead(connection.stream, running.keepalive):
+            connection.stream.close()  # the call then dials again
         if silent_s < config.stall_warning_s <= running.silent_s:
             _log.warning(
                 "a read has waited %g s for %s: that node or its disk is stalled, or unreachable",
                 config.stall_warning_s,
                 node,
             )
-
-
-def _is_refusal(error: Exception, reason: str) -> bool:
-    return isinstance(error, HandshakeRefusedError) and f"connection: {reason}: " in str(error)
 
 
 def _invalid_response_error(node: NodeId, error: ProtocolError) -> ProtocolError:

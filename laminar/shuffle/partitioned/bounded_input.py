@@ -17,6 +17,7 @@ import pyarrow as pa
 from laminar.arrow.buffer.segments import Numbers
 from laminar.arrow.codec import (
     ArrowData,
+    Piece,
     SupportsArrowArray,
     SupportsArrowStream,
     batches_of,
@@ -93,9 +94,9 @@ class BoundedInput:
                     tagged = self._tagged(batch, numbers, start)
                 begins = begins or (not self._begun and self._begin(tagged.schema))
                 collector = self._collector
-                for piece in self._cut(tagged):
+                for piece, rows_bytes in self._cut(tagged):
                     borrowed.append(collector.concatenator.copy(piece) if foreign else piece)
-                    size += (piece_bytes := collector.measure(piece))
+                    size += (piece_bytes := collector.measure(piece, rows_bytes))
                     # A step is complete when another piece like this one would not fit.
                     if collector.size_bytes + size + piece_bytes > collector.step_bytes:
                         self.flush(borrowed)
@@ -161,13 +162,13 @@ class BoundedInput:
             self._begun = True
             return True
 
-    def _cut(self, batch: pa.RecordBatch) -> Iterable[pa.RecordBatch]:
+    def _cut(self, batch: pa.RecordBatch) -> Iterable[Piece]:
         # With a margin, the column of partition numbers does not cause one more, smaller step.
         step_bytes = self._collector.step_bytes
         bytes_max = max(PIECE_BYTES, step_bytes + step_bytes // 16)
-        if self._collector.concatenator.size_of(batch) <= bytes_max:
-            return (batch,)
-        return (piece.rows for piece in split_rows(batch, bytes_max, sys.maxsize))
+        if (size := self._collector.concatenator.size_of(batch)) <= bytes_max:
+            return (Piece(batch, size),)
+        return split_rows(batch, bytes_max, sys.maxsize)
 
     def _keep(self, batches: list[pa.RecordBatch], size: int, *, copied: bool) -> None:
         concatenator = self._collector.concatenator

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -114,7 +115,11 @@ class Routing:
         kinds = [schema.field(index).type for index in self.key_positions(schema)]
         classes = [key_classes(number, kind, function) for number, kind in enumerate(kinds, 1)]
         # In a single partition, keys of any types meet.
-        return [fingerprint(self.partitioner), *(classes if self.count > 1 else ())]
+        return [self._fingerprint, *(classes if self.count > 1 else ())]
+
+    @cached_property
+    def _fingerprint(self) -> Fingerprint:
+        return fingerprint(self.partitioner)
 
 
 def _check_combination(

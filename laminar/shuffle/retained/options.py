@@ -99,6 +99,7 @@ class ReadOptions(NamedTuple):
     wanted: Numbers | None
     """The partitions to read; ``None`` for all that each handle describes."""
     schema: pa.Schema
+    encoded_schema: bytes
     holders: frozenset[Holder]
     is_whole: bool
     """Whether the outputs are retained, and their handles describe all partitions."""
@@ -129,7 +130,7 @@ class ReadOptions(NamedTuple):
         if checked is None or not checked.applies_to(handles, schema):
             checked = _check(handles, wanted, schema)
         schema = handles[0].schema if schema is None else checked.read_schema
-        return cls(handles, wanted, schema, checked.holders, checked.is_whole)
+        return cls(handles, wanted, schema, checked.encoded, checked.holders, checked.is_whole)
 
 
 class _Checked(NamedTuple):
@@ -139,6 +140,7 @@ class _Checked(NamedTuple):
     """The handles after the first, which keeps this tuple."""
     given_schema: pa.Schema | None
     read_schema: pa.Schema
+    encoded: bytes
     holders: frozenset[Holder]
     is_whole: bool
 
@@ -161,7 +163,8 @@ def _check(
     holders = frozenset(handle._holder for handle in handles if handle._index is None)
     is_complete = bool(handles) and all(handle._selected is None for handle in handles)
     is_whole = is_complete and all(handle._index is None for handle in handles)
-    checked = _Checked(handles[1:], schema, read_schema, holders, is_whole)
+    encoded = read_schema.serialize().to_pybytes()
+    checked = _Checked(handles[1:], schema, read_schema, encoded, holders, is_whole)
     if is_complete and (wanted is None or len(wanted)):  # then it holds for any partitions
         handles[0]._checked = checked
     return checked

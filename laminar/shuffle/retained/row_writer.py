@@ -87,10 +87,9 @@ class RowWriter:
                 buffer = self._output.buffer or self._open_buffer(batch.schema)
                 if batch.num_rows:
                     borrowed = not self._input.may_keep(batch)
-                    buffer._add_rows(*self._routing.incoming(batch), borrowed=borrowed)
+                    step_bytes = buffer._add_rows(*self._routing.incoming(batch), borrowed=borrowed)
                     # A run is complete when another step like this one would not fit. Two
                     # large steps in one run would have to be sorted a second time.
-                    step_bytes = buffer._concatenator.size_of(batch)
                     self._output.seal(buffer, max(1, self._run_bytes - step_bytes))
 
     def _open_buffer(self, schema: pa.Schema) -> PartitionBuffer:

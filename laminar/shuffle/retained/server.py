@@ -26,8 +26,8 @@ from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, ProtocolError, SpillError, StreamClosedError, StreamError
 from laminar.model import Incarnation, NodeId
 from laminar.net.descriptors import reserve_descriptors
-from laminar.net.stream import SendBuffer, stalled_at
-from laminar.shuffle.fetch.connection import keepalive_of
+from laminar.net.stream import SendBuffer
+from laminar.shuffle.fetch.connection import is_dead, keepalive_of
 from laminar.shuffle.fetch.messages import Drop, Request, decode_drop, decode_request
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
@@ -39,7 +39,7 @@ from laminar.wire.acceptor import Accepted, Acceptor
 from laminar.wire.close_frame import close_frame, send_close_frame
 from laminar.wire.frames import KIND_NAMES, Flag, Frame, Kind, encode_frame
 from laminar.wire.handshake_driver import receive_frames, refuse_data
-from laminar.wire.keepalive import Keepalive, Verdict
+from laminar.wire.keepalive import Keepalive
 from laminar.wire.messages import Purpose, Welcome
 
 _log = logging.getLogger(__name__)
@@ -120,13 +120,9 @@ class BlockServer:
     async def _close_dead_connections(self) -> None:
         while True:
             await anyio.sleep(self._config.keepalive_interval_s)
-            now = anyio.current_time()
             for reader in list(self._readers):
-                stream = reader.accepted.stream
                 reader.age_s += self._config.keepalive_interval_s
-                heard, stalled = stream.host_heard() is not False, stalled_at(stream)
-                verdict = reader.keepalive.check(now, host_responded=heard, stalled_at=stalled)
-                if verdict is Verdict.DEAD:
+                if is_dead(reader.accepted.stream, reader.keepalive):
                     self._close(reader)
 
     async def _serve(self, reader: _Reader) -> None:
