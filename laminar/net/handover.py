@@ -139,7 +139,7 @@ class HandedListener(TcpListener):
             raise StreamBrokenError("a connection was lost: this process has too many open files")
         try:
             keep_private(connection := socket.socket(fileno=descriptors[0]))
-            return TcpStream(connection)
+            return TcpStream(connection, accepted=True)
         except OSError as error:
             with suppress(OSError):
                 os.close(descriptors[0])

@@ -24,6 +24,7 @@ from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, listen_addrs, parse_addr, shard_of
 from laminar.net.happy_eyeballs import Target, connect_first
 from laminar.net.link_failure import NameLookupError
+from laminar.net.readiness import Readiness
 from laminar.net.selector import encode_selector
 from laminar.net.stream import SendBuffer
 from laminar.net.tasks import closed_on_error
@@ -66,9 +67,12 @@ class DeadlineError(Exception):
 
 
 class TcpStream:
-    """A :class:`~laminar.net.stream.ByteStream` over a connected TCP socket."""
+    """A :class:`~laminar.net.stream.ByteStream` over a connected TCP socket.
 
-    def __init__(self, sock: socket.socket) -> None:
+    Only a stream that is not ``accepted`` may :meth:`block`, and be closed in another thread.
+    """
+
+    def __init__(self, sock: socket.socket, *, accepted: bool = False) -> None:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.remote_addr = ""
@@ -76,6 +80,8 @@ class TcpStream:
             self.remote_addr = format_addr(*sock.getpeername()[:2])
         self._stalled_at: int | None = None
         self._socket = sock
+        self._readiness = Readiness(sock)
+        self._until_readable = self._readiness.wait if accepted else anyio.wait_readable
         self._closed = False
         self._calls = 0
         self.thread_deadline: float | None = None
@@ -112,7 +118,7 @@ class TcpStream:
             try:
                 count = self._socket.recv_into(buffer, 0, self._receive_flags)
             except BlockingIOError:
-                await self._wait(anyio.wait_readable)
+                await self._wait(self._until_readable)
                 continue
             except OSError as error:
                 raise self._translate(error) from error
@@ -124,7 +130,7 @@ class TcpStream:
             try:
                 return self._socket.recv(1, socket.MSG_PEEK)
             except BlockingIOError:
-                await self._wait(anyio.wait_readable)
+                await self._wait(self._until_readable)
             except OSError as error:
                 raise self._translate(error) from error
 
@@ -163,6 +169,7 @@ class TcpStream:
             if self.stalled_at() is not None:  # a FIN would wait behind the dropped data
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             self._closed = True
+            self._readiness.close()
             close_socket(self._socket, on_loop=self.thread_deadline is None)
 
     async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
@@ -272,7 +279,7 @@ class TcpListener:
             except OSError as error:
                 raise self._translate(error) from error
             try:
-                return TcpStream(sock)
+                return TcpStream(sock, accepted=True)
             except OSError as error:
                 sock.close()
                 raise StreamBrokenError(f"an accepted connection broke: {error}") from error

@@ -14,6 +14,7 @@ from anyio.lowlevel import checkpoint
 
 from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, parse_addr
+from laminar.net.readiness import Readiness
 from laminar.net.stream import receive_exactly
 from laminar.net.tcp import CALLS_BEFORE_YIELD, IOV_MAX, TcpNetwork, TcpStream
 from tests.wiring import MIB, eventually, free_addr, limited
@@ -361,3 +362,59 @@ async def test_reused_descriptor_number_does_not_wake_the_old_stream():
             await eventually(lambda woken=woken: woken)
             again_near.close()
             again_far.close()
+
+
+# -- waiting on an accepted stream ------------------------------------------------------------
+
+
+async def after_a_wait():
+    """Two ends of a connection, whose accepted end has waited for one byte."""
+    near, far = await connected()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(receive_exactly, far, 1)
+        await anyio.wait_all_tasks_blocked()
+        await near.send_vectored([b"x"])
+    return near, far
+
+
+@limited
+async def test_bytes_that_nobody_waits_for_do_not_keep_the_loop_busy(monkeypatch):
+    calls, on_readable = [], Readiness._on_readable
+    monkeypatch.setattr(Readiness, "_on_readable", lambda self: calls.append(on_readable(self)))
+    near, far = await after_a_wait()
+    with closing(near), closing(far):
+        await near.send_vectored([b"unread"])
+        for _ in range(100):
+            await checkpoint()
+        assert len(calls) <= 3
+        assert await receive_exactly(far, 6) == b"unread"
+
+
+@limited
+async def test_a_descriptor_can_be_reused_after_a_wait_and_a_cancelled_one():
+    descriptors = set()
+    for _ in range(3):
+        near, far = await after_a_wait()
+        descriptors.add(far._socket.fileno())
+        with closing(near), closing(far):
+            with anyio.move_on_after(0.01):
+                await receive_exactly(far, 1)
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(near.send_vectored, [b"y"])
+                assert await receive_exactly(far, 1) == b"y"
+    assert len(descriptors) < 3
+
+
+@limited
+async def test_closing_ends_a_second_wait():
+    near, far = await after_a_wait()
+
+    async def receive():
+        with pytest.raises(StreamClosedError):
+            await receive_exactly(far, 1)
+
+    with closing(near):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(receive)
+            await anyio.wait_all_tasks_blocked()
+            far.close()
