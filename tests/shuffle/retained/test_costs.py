@@ -2,6 +2,8 @@
 
 import random
 import sys
+import threading
+import weakref
 from unittest.mock import patch
 
 import numpy as np
@@ -208,3 +210,23 @@ def test_an_output_keeps_none_of_the_memory_of_its_caller(nodes, nesting, kind, 
         found = node.read_shuffle(output).read_all().to_pylist()
         assert sorted(found, key=lambda row: row["id"]) == expected
     nodes[0].drop_shuffle("s")
+
+
+DROPS = {
+    "shuffle": lambda node, output: node.drop_shuffle(output.name),
+    "output": lambda node, output: node.drop_output(output),
+    "outputs": lambda node, output: node.drop_outputs([output]),
+}
+
+
+@pytest.mark.parametrize("drop", DROPS.values(), ids=DROPS)
+def test_a_blocking_drop_frees_the_rows_in_the_calling_thread(nodes, drop):
+    """Otherwise, the next write of that thread gets fresh pages."""
+    node, freed_in = nodes[0], []
+    output = node.write_shuffle("dropped", table(1000))
+    (run,) = node._retained.store.runs_of(output._location.id)
+    weakref.finalize(run, lambda: freed_in.append(threading.get_ident()))
+    del run
+    drop(node, output)
+    assert freed_in == [threading.get_ident()]
+    assert node.list_outputs("dropped") == []
