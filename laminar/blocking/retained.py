@@ -146,7 +146,7 @@ class _Scans:
         """Wait for the next rows, and return whether there are any."""
         deadline, wake = time.monotonic() + self._timeout_s, None
         self._check_open()
-        while (has_rows := self._fetcher.take(read)) is None:
+        while (has_rows := self._fetcher.take(read, self._timeout_s)) is None:
             read.raise_if_failed()
             if read.lost:
                 self._thread.call(self._fetcher.fail_with_losses, read, self._timeout_s)

@@ -17,7 +17,7 @@ class Readiness:
     """For a socket that only one event loop uses. Call :meth:`close` before the socket's own."""
 
     def __init__(self, sock: socket.socket) -> None:
-        self._descriptor = sock.fileno()
+        self._socket = sock
         self._loop: asyncio.AbstractEventLoop | None = None
         """The loop with which the socket is registered."""
         self._waiter: asyncio.Future[None] | None = None
@@ -30,7 +30,7 @@ class Readiness:
             if not isinstance(current_token().native_token, asyncio.AbstractEventLoop):
                 return await anyio.wait_readable(sock)
             loop = asyncio.get_running_loop()
-            loop.add_reader(self._descriptor, self._on_readable)
+            loop.add_reader(self._socket.fileno(), self._on_readable)
             self._loop = loop
         self._waiter = loop.create_future()
         try:
@@ -47,7 +47,7 @@ class Readiness:
     def close(self) -> None:
         """Unregister the socket, and end a wait."""
         if self._loop is not None:
-            self._loop.remove_reader(self._descriptor)
+            self._loop.remove_reader(self._socket.fileno())
             self._loop = None
         if self._waiter is not None:
             self._on_readable()

@@ -8,6 +8,7 @@ buffer. The transports of asyncio would copy both ways.
 from __future__ import annotations
 
 import errno
+import select
 import socket
 import struct
 import sys
@@ -86,7 +87,8 @@ class TcpStream:
         self._calls = 0
         self.thread_deadline: float | None = None
         """Set while a thread uses the stream without an event loop."""
-        self._receive_flags = _DONT_WAIT
+        self._fills = self._blocks = False
+        self._poll: select.poll | None = None
         self._segments = _segments_received(sock)
         _keep_alive(sock, PROBES if self._segments is None else PROBES_MAX)
 
@@ -116,13 +118,33 @@ class TcpStream:
             await self._yield_periodically()
         while True:
             try:
-                count = self._socket.recv_into(buffer, 0, self._receive_flags)
+                if self._fills:
+                    return self._fill(buffer)
+                count = self._socket.recv_into(buffer, 0, _DONT_WAIT)
             except BlockingIOError:
                 await self._wait(self._until_readable)
                 continue
             except OSError as error:
                 raise self._translate(error) from error
             return count
+
+    def _fill(self, buffer: memoryview) -> int:
+        """Receive with one system call, which ends early at a signal or after 20 ms."""
+        if not self._blocks:
+            for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
+                self._socket.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
+            self._socket.setblocking(True)
+            self._blocks = True
+        self._wait_in_thread()  # without a first byte, each signal would restart the 20 ms
+        return self._socket.recv_into(buffer, 0, _WAIT_ALL)
+
+    def _wait_in_thread(self) -> None:
+        if self._poll is None:
+            (poll := select.poll()).register(self._socket, select.POLLIN)
+            self._poll = poll
+        left_s = (self.thread_deadline or 0.0) - time.monotonic()
+        if left_s <= 0 or not self._poll.poll(1000 * left_s):
+            raise DeadlineError
 
     async def first_byte(self) -> bytes:
         """Peek at the first byte without consuming it; empty at end of stream."""
@@ -175,13 +197,11 @@ class TcpStream:
     async def _wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
         self._calls = 0
         if self.thread_deadline is not None:
-            if until_ready is anyio.wait_writable or time.monotonic() >= self.thread_deadline:
+            if until_ready is anyio.wait_writable:
                 raise DeadlineError
-            # This stays for later calls. Only uvloop undoes it, whenever it waits for the socket.
-            for option in (socket.SO_RCVTIMEO, socket.SO_SNDTIMEO):
-                self._socket.setsockopt(socket.SOL_SOCKET, option, _BLOCKING_TIMEOUT)
-            self._socket.setblocking(True)
+            self._wait_in_thread()
             return
+        self._blocks = False  # uvloop makes the socket non-blocking again
         try:
             await until_ready(self._socket)
         except (OSError, ValueError, anyio.ClosedResourceError) as error:
@@ -198,10 +218,9 @@ class TcpStream:
     def block(self, deadline: float | None, *, fills: bool = False) -> None:
         """Let a receive wait in the calling thread until about ``deadline``; ``None`` undoes that.
 
-        If it ``fills`` its buffer, it returns less only after a timeout. A send does not wait.
+        If it ``fills`` its buffer, it rarely returns less. A send does not wait.
         """
-        self.thread_deadline, self._calls = deadline, 0
-        self._receive_flags = _DONT_WAIT if deadline is None else _WAIT_ALL * fills
+        self.thread_deadline, self._fills, self._calls = deadline, fills, 0
 
     def _translate(self, error: Exception) -> StreamBrokenError | StreamClosedError:
         if self._closed:

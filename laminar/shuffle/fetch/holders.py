@@ -167,8 +167,9 @@ class Holders:
                     await self._back_off(running, error, has_answered=False)
 
     async def _dial(self, running: _Running) -> Connection:
-        (node, handle_addr, _), budget, published = running.call.holder, self._budget(running), ""
-        if self._published is not None:
+        (node, handle_addr, cluster), budget = running.call.holder, self._budget(running)
+        published = ""
+        if self._published is not None and cluster in (self._config.cluster, ""):
             try:
                 with anyio.fail_after(self._config.dial_timeout_s):
                     published = await self._published(node)
@@ -178,6 +179,8 @@ class Holders:
                     raise PeerUnreachableError(f"cannot look up its address: {error!r}") from error
         if not (addresses := [addr for addr in dict.fromkeys([published, handle_addr]) if addr]):
             raise ConfigError(f"this handle of 0.7.0 has no address of {node}: read it with a node")
+        if self.membership.is_other_process(node, running.call.incarnation):
+            addresses.reverse()  # the holder may still run, as a member of another job
         addresses.sort(key=lambda addr: addr != running.pool.addr)
         addr, running.addresses = addresses[running.dials % len(addresses)], len(addresses)
         dialled = await self._dialler().dial(node, addr, Purpose.FETCH, budget)

@@ -71,7 +71,7 @@ class ThreadCalls:
             post(partial(self._start, self._watch))
         return True
 
-    def receive(self, call: Call, post: Post) -> bool:
+    def receive(self, call: Call, post: Post, timeout_s: float) -> bool:
         """Return whether this call has received the response. Otherwise the event loop does."""
         sent, is_intact = None, False
         try:
@@ -79,9 +79,8 @@ class ThreadCalls:
                 return False
             pool, connection, _ = sent
             receive = partial(connection.receive, call, time.monotonic)
-            if not _run_blocking(
-                connection.stream, receive, WAIT_S, fills=connection.meter is None
-            ):
+            wait_s, fills = min(timeout_s, WAIT_S), connection.meter is None
+            if not _run_blocking(connection.stream, receive, wait_s, fills=fills):
                 is_intact = True
                 return False
             sent = None

@@ -164,10 +164,11 @@ class Fetcher:
             self._request(read, ahead[1], is_shared=True)
         return ahead is not None
 
-    def take(self, read: Read) -> bool | None:
+    def take(self, read: Read, timeout_s: float = inf) -> bool | None:
         """Deliver the next rows of ``read``; ``False`` at its end, and ``None`` if it has to wait.
 
         It then waits for its ``wake``, or for :meth:`fail_with_losses` if it has lost an output.
+        ``timeout_s`` limits how long the calling thread waits for a response that it receives.
         """
         while read.failure is None and not read.lost:
             if read.take():
@@ -175,7 +176,7 @@ class Fetcher:
                     self._request(read, read.to_request(self._free_bytes(), self._budget_bytes))
                 return True
             if parts := read.parts:
-                if not self._advance(read, parts):
+                if not self._advance(read, parts, timeout_s):
                     if self._closed:  # close() may have missed a read that was just opening
                         read.fail(self._closed_error())
                     break
@@ -187,16 +188,16 @@ class Fetcher:
                 return False
         return None
 
-    def _advance(self, read: Read, parts: deque[Part]) -> bool:
+    def _advance(self, read: Read, parts: deque[Part], timeout_s: float) -> bool:
         """Work on the first of ``parts``, and return whether that was possible without waiting."""
-        part = parts[0]
+        part, fetch = parts[0], parts[0].fetch
         if part.answer is not None:
             return True
         if self._is_local(part):  # not earlier, because a spill would not free its rows
             self._select(part)
         elif not part.is_requested:
             self._request(read, [each for each in parts if not each.is_requested])
-        elif read.post and (fetch := part.fetch) and self._in_threads.receive(fetch, read.post):
+        elif read.post and fetch and self._in_threads.receive(fetch, read.post, timeout_s):
             self._finish(fetch)
         else:
             return False
@@ -212,8 +213,7 @@ class Fetcher:
         return self._budget_bytes - used_bytes
 
     def _is_local(self, part: Part) -> bool:
-        output = part.outputs[0]
-        return output._location.node == self._store.node and output._index is None
+        return self._store.is_holder_of(part.outputs[0])
 
     def _select(self, part: Part) -> None:
         selection = self._store.select(part.pieces, 2 * part.size_bytes, self.header_cache.headers)

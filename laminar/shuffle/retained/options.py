@@ -166,6 +166,8 @@ def _check(
     encoded = read_schema.serialize().to_pybytes()
     checked = _Checked(handles[1:], schema, read_schema, encoded, holders, is_whole)
     if is_complete and (wanted is None or len(wanted)):  # then it holds for any partitions
+        for handle in handles:  # or each list could keep an earlier one alive
+            handle._checked = None
         handles[0]._checked = checked
     return checked
 

@@ -215,7 +215,7 @@ class RetainedOutputs:
 
         try:
             for source in sources:
-                if source.node != self.store.node or source._selected is not None:
+                if not self.store.is_holder_of(source) or source._selected is not None:
                     copies[source] = merge.new_temporary()
                     await self._fetch_into(copies[source], source, schema, all_sources=sources)
             await _run_steps(steps)
@@ -305,12 +305,15 @@ class RetainedOutputs:
         """Free ``outputs`` wherever they are; see :meth:`laminar.Node.drop_outputs`."""
         stored = [output for output in outputs if not output.node]
         check_readable(stored, None)  # the sources of a handle lack the names of the objects
+        remote = []
         for output in outputs:
-            if output.node == self.store.node:
+            if self.store.is_holder_of(output):
                 await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
+            elif output.node:
+                remote.append(output)
         if stored:
             await until_cancelled(partial(delete_outputs, stored))
-        if remote := [output for output in outputs if output.node not in (self.store.node, "")]:
+        if remote:
             await drop_remote_outputs(self.fetcher.holders, remote)
 
     # -- reading ---------------------------------------------------------------------------

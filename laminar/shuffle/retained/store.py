@@ -31,7 +31,7 @@ from laminar.config.sizes import parse_size
 from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.fetch.messages import SLICES_MAX, Piece
-from laminar.shuffle.retained.handle import Location
+from laminar.shuffle.retained.handle import Location, ShuffleOutput
 from laminar.shuffle.retained.output import Output
 from laminar.shuffle.stored.client import StoreClient, StoreFolder, check_shuffle_name
 from laminar.shuffle.stored.output import StoredOutput
@@ -69,6 +69,7 @@ class OutputStore:
     def __init__(self, location: Callable[[], Location]) -> None:
         self.node, token = location().node, location().id
         self._location = location
+        self._holder = self.node, location().addr, location().cluster
         self._token = token
         self._counter = count(1)
         self._lock = Lock()
@@ -165,6 +166,11 @@ class OutputStore:
                 if start < stop:
                     lost[output_id] = "its holder has other rows than its handle states"
         return Selection(rows, size, [], lost)
+
+    def is_holder_of(self, handle: ShuffleOutput) -> bool:
+        """Return whether ``handle`` names this node, and not one with its id at another address."""
+        holder = handle._holder
+        return handle._index is None and holder in (self._holder, (self.node, "", ""))
 
     def runs_of(self, output_id: bytes) -> list[Run] | None:
         """Return the runs of a finished output, or ``None`` if this node has no such output."""

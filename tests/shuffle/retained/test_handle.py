@@ -1,5 +1,6 @@
 """Handles: their sizes, and the checks that producers agree."""
 
+import gc
 import pickle
 from unittest.mock import patch
 
@@ -148,3 +149,15 @@ def test_a_range_index_is_not_put_on_other_rows(node):
     frame = pd.DataFrame({"k": range(10, 15)}, pd.RangeIndex(10, 15, name="id"))
     found = node.read_shuffle(node.write_shuffle("s", pa.table(frame), by="k")).read_pandas()
     assert (found.index.name, list(found.index)) == (None, list(range(5)))
+
+
+def test_checked_lists_do_not_keep_a_chain_of_earlier_handles(node):
+    previous = node.write_shuffle("chain", table(1))
+    for _ in range(20):
+        newest = node.write_shuffle("chain", table(1))
+        assert len(node.read_shuffle([newest, previous]).read_all()) == 2
+        previous = newest
+    node.drop_shuffle("chain")
+    gc.collect()
+    handles = [item for item in gc.get_objects() if type(item) is handle.ShuffleOutput]
+    assert sum(item.name == "chain" for item in handles) <= 2

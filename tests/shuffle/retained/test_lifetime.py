@@ -2,8 +2,10 @@
 
 import pickle
 import random
+import signal
 import subprocess
 import sys
+import threading
 import time
 from itertools import count
 from unittest.mock import patch
@@ -189,3 +191,26 @@ def test_a_read_of_a_silent_holder_times_out_and_never_ends_short(monkeypatch):
             duckdb.from_arrow(rows).fetchall()
         with pytest.raises(laminar.ConfigError, match="timeout_s"):
             b.read_shuffle(output, timeout_s=float("nan"))
+
+
+def test_a_read_times_out_under_frequent_signals(monkeypatch):
+    """As a sampling profiler sends them. Each restarts the timeout of a blocking socket."""
+    ended, main = threading.Event(), threading.get_ident()
+
+    def interrupt():
+        while not ended.wait(0.001):
+            signal.pthread_kill(main, signal.SIGUSR1)
+
+    with members("ab") as (a, b):
+        output = a.write_shuffle("s", table(50))
+        assert b.read_shuffle(output).read_all() == table(50)
+        monkeypatch.setattr(BlockServer, "_respond", lambda *_: anyio.sleep_forever())
+        previous = signal.signal(signal.SIGUSR1, lambda *_: None)
+        (profiler := threading.Thread(target=interrupt)).start()
+        try:
+            with pytest.raises(TimeoutError):
+                b.read_shuffle(output, timeout_s=0.1).read_all()
+        finally:
+            ended.set()
+            profiler.join()
+            signal.signal(signal.SIGUSR1, previous)
