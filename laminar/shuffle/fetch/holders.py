@@ -35,6 +35,7 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom, symptom_of
+from laminar.net.tls import is_alert
 from laminar.shuffle.fetch.call import Call
 from laminar.shuffle.fetch.connection import Connection, is_dead, keepalive_of
 from laminar.shuffle.fetch.membership import HolderMembership
@@ -112,6 +113,13 @@ class Holders:
 
     async def run(self, call: Call, connection: Connection | None = None) -> None:
         """Complete ``call``, whose request may already be sent on a ``connection`` of its pool."""
+        node, _, cluster = call.holder
+        if cluster not in (self._config.cluster, ""):
+            raise HandshakeRefusedError(
+                f"{node} is in the cluster {cluster!r}, not {self._config.cluster!r}: pass its "
+                "outputs alone to laminar.read_shuffle or laminar.drop_outputs",
+                peer=node,
+            )
         pool = self.pools.by_holder.setdefault(call.holder, Pool())
         running = _Running(call, pool, connection, anyio.CancelScope())
         self._running[running] = None
@@ -167,9 +175,8 @@ class Holders:
                     await self._back_off(running, error, has_answered=False)
 
     async def _dial(self, running: _Running) -> Connection:
-        (node, handle_addr, cluster), budget = running.call.holder, self._budget(running)
-        published = ""
-        if self._published is not None and cluster in (self._config.cluster, ""):
+        (node, handle_addr, _), budget, published = running.call.holder, self._budget(running), ""
+        if self._published is not None:
             try:
                 with anyio.fail_after(self._config.dial_timeout_s):
                     published = await self._published(node)
@@ -179,8 +186,6 @@ class Holders:
                     raise PeerUnreachableError(f"cannot look up its address: {error!r}") from error
         if not (addresses := [addr for addr in dict.fromkeys([published, handle_addr]) if addr]):
             raise ConfigError(f"this handle of 0.7.0 has no address of {node}: read it with a node")
-        if self.membership.is_other_process(node, running.call.incarnation):
-            addresses.reverse()  # the holder may still run, as a member of another job
         addresses.sort(key=lambda addr: addr != running.pool.addr)
         addr, running.addresses = addresses[running.dials % len(addresses)], len(addresses)
         dialled = await self._dialler().dial(node, addr, Purpose.FETCH, budget)
@@ -222,13 +227,12 @@ class Holders:
         """Raise if ``error`` shows that no further attempt can succeed."""
         node, cause = call.holder.node, error.__cause__
         refused_for = error.reason if isinstance(error, HandshakeRefusedError) else ""
-        is_other_node = isinstance(error, ProtocolError) and error.reason == "identity"
-        if call.holder.cluster == self._config.cluster and refused_for == "cluster":
-            is_other_node = True
-        is_closed = is_other_node or symptom_of(error) is Symptom.REFUSED
-        is_refusal = isinstance(cause, StreamUntrustedError) or not (
-            is_other_node or isinstance(error, PeerUnreachableError)
+        is_other_node = refused_for == "cluster" or (
+            isinstance(error, ProtocolError) and error.reason in ("identity", "certificate")
         )
+        is_closed = is_other_node or symptom_of(error) is Symptom.REFUSED
+        is_untrusted = isinstance(cause, StreamUntrustedError) or is_alert(cause)
+        is_refusal = is_untrusted or not (is_other_node or isinstance(error, PeerUnreachableError))
         if (
             self.membership.is_lost(node, call.incarnation)
             or (is_closed and self.membership.is_absent(node))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from laminar.model import NodeId, is_restart
+from laminar.model import NodeId
 
 ABSENT_NODES_MAX: Final = 16384
 """The number of dead or departed nodes that are remembered."""
@@ -29,8 +29,8 @@ class HolderMembership:
         """The time in which the membership suspects a dead node."""
         self._timeout_s = timeout_s
         self._now_s = 0.0
-        self._members: dict[NodeId, tuple[bool, int]] = {}
-        """Whether each member is alive, rather than suspect or joining, and its incarnation."""
+        self._members: dict[NodeId, bool] = {}
+        """Whether each member is alive, rather than suspect or joining."""
         self._absences: dict[NodeId, _Absence] = {}
         """The oldest entry comes first."""
 
@@ -43,7 +43,7 @@ class HolderMembership:
     ) -> None:
         """Record a membership change. A restart loses nothing: the holder reports what it lacks."""
         if not gone:
-            self._members[node] = is_alive, incarnation
+            self._members[node] = is_alive
             self._absences.pop(node, None)
             return
         self._members.pop(node, None)
@@ -69,11 +69,7 @@ class HolderMembership:
 
     def is_alive(self, node: NodeId) -> bool:
         """Return whether ``node`` is a member, and is not suspected."""
-        return node in self._members and self._members[node][0]
-
-    def is_other_process(self, node: NodeId, incarnation: int) -> bool:
-        """Return whether the member ``node`` is another process than that of ``incarnation``."""
-        return node in self._members and is_restart(*sorted([self._members[node][1], incarnation]))
+        return self._members.get(node, False)
 
     def is_absent(self, node: NodeId) -> bool:
         """Return whether there is a membership, and ``node`` is dead, has left or is unknown."""

@@ -68,8 +68,7 @@ class OutputStore:
 
     def __init__(self, location: Callable[[], Location]) -> None:
         self.node, token = location().node, location().id
-        self._location = location
-        self._holder = self.node, location().addr, location().cluster
+        self._location, self._cluster = location, location().cluster
         self._token = token
         self._counter = count(1)
         self._lock = Lock()
@@ -168,9 +167,9 @@ class OutputStore:
         return Selection(rows, size, [], lost)
 
     def is_holder_of(self, handle: ShuffleOutput) -> bool:
-        """Return whether ``handle`` names this node, and not one with its id at another address."""
-        holder = handle._holder
-        return handle._index is None and holder in (self._holder, (self.node, "", ""))
+        """Return whether ``handle`` names this node, and not a store or another cluster's node."""
+        node, _, cluster = handle._holder
+        return node == self.node and handle._index is None and cluster in (self._cluster, "")
 
     def runs_of(self, output_id: bytes) -> list[Run] | None:
         """Return the runs of a finished output, or ``None`` if this node has no such output."""

@@ -20,7 +20,6 @@ import laminar
 from laminar import OutputLostError
 from laminar.shuffle.retained.decoder import RowDecoder
 from tests.arrow_memory import reachable_bytes
-from tests.hosting.running_clusters import wait_for
 from tests.node.clusters import cluster
 from tests.shuffle.disks import disk_bytes, flip_byte, limit_disks, needs_proc, open_files
 from tests.shuffle.retained.nodes import GOSSIP, member, members, table
@@ -307,22 +306,12 @@ async def test_a_write_of_a_slow_stream_is_cancelled_before_its_step_is_full(mon
     assert next(numbers) == 4
 
 
-@pytest.mark.parametrize("reader", [0, 1], ids=["the namesake", "its peer"])
-def test_a_node_of_another_job_with_the_id_of_the_holder_does_not_answer_for_it(reader):
-    with member("a") as holder, members("ab") as nodes, member("a", cluster="other") as stranger:
-        output, node = holder.write_shuffle("s", table(50)), nodes[reader]
-        wait_for(lambda: node._retained.fetcher.holders.membership.is_alive("a"))
-        assert node.read_shuffle(output).read_all() == table(50)
-        with pytest.raises(laminar.HandshakeRefusedError, match="cluster"):
-            stranger.read_shuffle(output).read_all()
-        node.drop_outputs(output)
-        assert holder.list_outputs() == []
-
-
-def test_a_holder_that_restarts_at_another_address_reports_its_own_old_output_as_lost():
-    with member("a") as earlier:
-        output = earlier.write_shuffle("s", table(50))
-    with member("a", **PATIENT) as node:
-        with pytest.raises(OutputLostError, match="a has restarted"):
-            node.read_shuffle(output).read_all()
-        node.drop_output(output)
+def test_a_node_of_another_cluster_with_the_id_of_the_holder_does_not_answer_for_it():
+    with member("a", cluster="other") as holder, members("ab") as nodes:
+        output = holder.write_shuffle("s", table(50))
+        for node in nodes:
+            with pytest.raises(laminar.HandshakeRefusedError, match="in the cluster 'other'"):
+                node.read_shuffle(output).read_all()
+            with pytest.raises(laminar.RemoteError, match="in the cluster 'other'"):
+                node.drop_outputs(output)
+        assert laminar.read_shuffle(output).read_all() == table(50)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from contextlib import ExitStack
+from datetime import timedelta
 from unittest.mock import patch
 
 import pytest
@@ -191,3 +192,30 @@ def test_an_encrypted_connection_that_reaches_its_byte_limit_loses_no_rows():
         output = a.write_shuffle("s", rows)
         for _ in range(3):
             assert b.read_shuffle(output).read_all() == rows
+
+
+def test_a_refused_certificate_names_no_output_as_lost(tmp_path):
+    authority = Authority(tmp_path)
+    expired = authority.certify("notebook", lifetime=timedelta(days=-1))
+    shuffle = laminar.ShuffleConfig(keys=(KEY,), tls=expired, reconnect_timeout_s=1000)
+    with member("a", keys=(KEY,), tls=authority.certify("a")) as holder:
+        output = holder.write_shuffle("s", table(9))
+        reader = laminar.read_shuffle(
+            output, config=laminar.NodeConfig("notebook", shuffle=shuffle)
+        )
+        with pytest.raises(laminar.HandshakeRefusedError, match="CERTIFICATE_EXPIRED"):
+            reader.read_all()
+
+
+def test_a_holder_is_lost_if_a_node_with_another_certificate_has_its_port(tmp_path):
+    authority = Authority(tmp_path)
+
+    def config(name, **settings):
+        tls = authority.certify(name)
+        shuffle = laminar.ShuffleConfig(keys=(KEY,), tls=tls, reconnect_timeout_s=0.3)
+        return laminar.NodeConfig(name, shuffle=shuffle, **settings)
+
+    with laminar.connect(config("a")) as holder:
+        output, addr = holder.write_shuffle("s", table(9)), holder.local_addr
+    with laminar.connect(config("c", listen=addr)), pytest.raises(laminar.OutputLostError):
+        laminar.read_shuffle(output, config=config("notebook")).read_all()
