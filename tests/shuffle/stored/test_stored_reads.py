@@ -170,7 +170,7 @@ def test_only_large_dictionaries_take_a_request_of_their_own(categories, expecte
     codes = pa.array(np.arange(len(rows), dtype=np.int32) % categories)
     rows = rows.append_column("category", pa.DictionaryArray.from_arrays(codes, names))
     output = laminar.write_shuffle("s", rows, by="id", partitions=16, store=tmp_path)
-    found, _, reads = requests_of(laminar.read_shuffle(output, 9).read_all)
+    found, _, reads = requests_of(lambda: laminar.read_shuffle(output, 9).read_all())
     assert reads == expected_reads
     assert all(chunk.dictionary == names for chunk in found["category"].chunks)
     assert sum(path.stat().st_size for path in tmp_path.rglob("*.blocks")) < rows.nbytes
