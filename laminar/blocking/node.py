@@ -257,7 +257,8 @@ class BlockingNode:
     ) -> None:
         """Free this node's outputs of that ``name``; see :meth:`Node.drop_shuffle`."""
         is_local = not everywhere and store is None
-        own = [output.runs() for output in self._retained.store.list_outputs(name) if is_local]
+        outputs = self._retained.store.list_outputs(name) if is_local else []
+        own = [output.runs() for output in outputs]
         self._drop(
             partial(self._source.drop_shuffle, name, everywhere=everywhere, store=store), own
         )

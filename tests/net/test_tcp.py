@@ -378,7 +378,7 @@ async def after_a_wait():
 
 
 @limited
-async def test_bytes_that_nobody_waits_for_do_not_keep_the_loop_busy(monkeypatch):
+async def test_unread_bytes_do_not_cause_a_busy_loop(monkeypatch):
     calls, on_readable = [], Readiness._on_readable
     monkeypatch.setattr(Readiness, "_on_readable", lambda self: calls.append(on_readable(self)))
     near, far = await after_a_wait()

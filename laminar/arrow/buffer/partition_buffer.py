@@ -254,7 +254,7 @@ class PartitionBuffer:
             self._add(segment_of(batch, np.repeat(partitions, stops - starts)))
 
     def _add_rows(self, batch: pa.RecordBatch, numbers: Numbers, *, borrowed: bool) -> int:
-        """For shuffles: add rows by partition ``numbers``, copied if ``borrowed``; their size."""
+        """Add rows by partition ``numbers``, copying ``borrowed`` ones. Return their size."""
         self._fixed.check(batch.schema)
         if not batch.num_rows:
             return 0
