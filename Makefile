@@ -51,7 +51,7 @@ AFTER_WHEEL := $(patsubst %,--ignore=%,$(filter-out tests/test_documents.py,$(WH
 PINNED_ENVIRONMENTS ?= tpc clusters interop
 NEWEST_PYTHON ?= python3.15
 FABRIC_TESTS ?= tests/arrow tests/net tests/node tests/partition tests/shuffle tests/wire \
-    tests/test_blocking.py --ignore=tests/partition/test_buckets.py
+    tests/test_blocking.py tests/test_type_aliases.py --ignore=tests/partition/test_buckets.py
 BENCH_ARGS ?=
 LOWEST_EXTRAS := avro azure delta etcd iceberg kafka objects postgres sql testing uvloop
 # Between them, these use what each lower bound in pyproject.toml is for.

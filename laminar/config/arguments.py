@@ -177,6 +177,8 @@ def _alternatives(hint: Any) -> list[tuple[Any, Any]]:
         return [alternative for member in arguments for alternative in _alternatives(member)]
     if hasattr(origin, "__supertype__"):  # a NewType
         return _alternatives(origin.__supertype__)
+    if hasattr(origin, "__value__"):  # made by a `type` statement, as NumPy's NDArray is
+        return _alternatives(origin.__value__[arguments] if arguments else origin.__value__)
     if origin is Literal:
         return [(type(arguments[0]), object)]
     if origin is Any:
