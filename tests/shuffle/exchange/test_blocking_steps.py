@@ -102,7 +102,10 @@ def is_interrupted(call, point):
     """Raise in ``call`` at the given one of the points where a signal handler may run."""
     left = [point]
 
-    def interrupt(frame, event, _):
+    def interrupt(frame, event, function):
+        # No handler runs between `__enter__` and its block, except by a fault of Python 3.14.
+        if event == "c_return" and function.__name__ == "__enter__":
+            return
         if event in ("call", "c_return") and frame.f_globals["__name__"].startswith("laminar."):
             left[0] -= 1
             if left[0] < 0:
