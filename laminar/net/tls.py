@@ -389,15 +389,13 @@ def _untrusted(error: ssl.SSLError, *, names_node: bool) -> StreamUntrustedError
     return StreamUntrustedError("tls", f"TLS 1.3 handshake failed ({reason}): {ENCRYPTION_REMEDY}")
 
 
-def is_alert(error: BaseException | None) -> bool:
-    """Whether a stream broke because the peer refused it. In TLS 1.3 that follows the handshake."""
-    cause = None if error is None else error.__cause__
-    return isinstance(cause, ssl.SSLError) and "ALERT" in reason_of(cause)
+class TlsAlertError(StreamBrokenError):
+    """The peer refused the stream. In TLS 1.3, that follows the handshake."""
 
 
 def _broken(error: ssl.SSLError) -> StreamBrokenError:
     """Translate a failure after the handshake: an alert, or a corrupt record."""
     reason = reason_of(error)
     if "ALERT" in reason:
-        return StreamBrokenError(f"the peer refused this side's certificate or TLS: {reason}")
+        return TlsAlertError(f"the peer refused this side's certificate or TLS: {reason}")
     return StreamBrokenError(f"cannot decrypt a TLS record: {reason}")

@@ -35,7 +35,7 @@ from laminar.errors import (
 )
 from laminar.model import NodeId
 from laminar.net.link_failure import Symptom, symptom_of
-from laminar.net.tls import is_alert
+from laminar.net.tls import TlsAlertError
 from laminar.shuffle.fetch.call import Call
 from laminar.shuffle.fetch.connection import Connection, is_dead, keepalive_of
 from laminar.shuffle.fetch.membership import HolderMembership
@@ -231,7 +231,7 @@ class Holders:
             isinstance(error, ProtocolError) and error.reason in ("identity", "certificate")
         )
         is_closed = is_other_node or symptom_of(error) is Symptom.REFUSED
-        is_untrusted = isinstance(cause, StreamUntrustedError) or is_alert(cause)
+        is_untrusted = isinstance(cause, StreamUntrustedError | TlsAlertError)
         is_refusal = is_untrusted or not (is_other_node or isinstance(error, PeerUnreachableError))
         if (
             self.membership.is_lost(node, call.incarnation)
