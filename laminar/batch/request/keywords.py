@@ -165,6 +165,10 @@ class _WrappedSignature(inspect.Signature):
         text = text.replace(repr(CsvOptions()), "CsvOptions()")
         return textwrap.fill(text, 88, subsequent_indent=" " * 8)
 
+    def format(self, **_: object) -> str:
+        """What ``help()`` prints since Python 3.13."""
+        return str(self)
+
 
 def accepts_options(*groups: type, **remedies: str) -> Callable[[F], F]:
     """Return a decorator for a blocking function that takes the ``groups`` as ``**options``.
