@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import numpy as np
@@ -59,7 +60,10 @@ def test_a_small_limit_returns_freed_pages_at_once():
 def test_a_large_limit_sets_the_purge_delay():
     """Observing the delay would need a clock, so this reads the value that mimalloc has adopted."""
     log = run_probe("retained_after_free", LARGE_LIMIT, MIMALLOC_VERBOSE="1").stderr
-    assert set(re.findall(r"option 'purge_delay': (\d+)", log)) == {PURGE_DELAY_MS}
+    delays = re.findall(r"option 'purge_delay': (\d+)", log)
+    if sysconfig.get_config_var("WITH_MIMALLOC"):  # the interpreter's own copy reports first
+        del delays[0]
+    assert set(delays) == {PURGE_DELAY_MS}
 
 
 @pytest.mark.slow

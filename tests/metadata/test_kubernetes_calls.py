@@ -105,6 +105,7 @@ async def test_closing_does_not_leave_a_tls_shutdown_pending(tmp_path, monkeypat
     tls.load_cert_chain(files.certificate, files.key)
     trusted = ssl.create_default_context(cafile=files.ca)
     trusted.check_hostname = False
+    trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the test's CA declares no key usage
     monkeypatch.setattr("laminar.metadata.config_map.trusting", lambda _: trusted)
 
     def connections():
