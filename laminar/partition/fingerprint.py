@@ -148,8 +148,18 @@ def _describe(partitioner: Partitioner) -> Iterator[tuple[str, object]]:
         yield "placement", _digest(ranks[partitioner.placement].astype("<u4").tobytes())
     elif isinstance(partitioner, RangePartitioner):
         yield from _describe_key(tuple(partitioner.by))
-        yield "sort order", ", ".join([*partitioner.by.values(), f"nulls {partitioner.nulls}"])
+        yield "sort order", ", ".join(_sort_order(partitioner))
         yield "boundaries", "; ".join(map(_boundaries, partitioner.boundaries.columns))
+
+
+def _sort_order(ranges: RangePartitioner) -> Iterator[str]:
+    orders, nulls = list(ranges.by.values()), ranges._null_orders
+    yield from orders
+    yield f"nulls {nulls[0] if len(set(nulls)) == 1 else ' '.join(nulls)}"
+    # Stored outputs without this note have NaN beside the nulls, and ranges that end within zeros.
+    *leading, last = map(pat.is_floating, ranges.boundaries.schema.types)
+    if any(leading) or (last and (orders[-1] == "ascending") != (nulls[-1] == "at_end")):
+        yield "floats as in SQL"
 
 
 def _describe_key(columns: tuple[Column, ...]) -> Iterator[tuple[str, object]]:

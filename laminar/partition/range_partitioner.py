@@ -16,13 +16,14 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.model import NodeId
 from laminar.partition.batch_split import split_by_node
-from laminar.partition.gather import Positions, gather, value_type
+from laminar.partition.gather import Positions, gather, valid_rows, value_type
 from laminar.partition.gather import ranges as concatenated_ranges
 from laminar.partition.key_prefixes import key_prefixes
 from laminar.partition.partitioner import Parts, checked_nodes, column_index, key_names
 
 Order: TypeAlias = Literal["ascending", "descending"]
-Nulls: TypeAlias = Literal["at_start", "at_end"]
+NullOrder: TypeAlias = Literal["at_start", "at_end"]
+Nulls: TypeAlias = NullOrder | Mapping[str, NullOrder] | Mapping[int, NullOrder]
 
 _ORDERS: Final = ("ascending", "descending")
 _PLACES: Final = ("at_start", "at_end")
@@ -37,8 +38,9 @@ class RangePartitioner:
     ``nodes``, in that order and with the key columns: row *i* is the first key of node
     *i* + 1. Rows with equal keys go to the same node, even if boundaries are equal.
 
-    Nulls come last, or first with ``nulls="at_start"``, also in descending order; NaN lies
-    between the numbers and the nulls; −0.0 equals 0.0.
+    Nulls come last, or first with ``nulls="at_start"``, also in descending order. ``nulls`` can
+    also map columns to either. As in SQL engines, NaN is the largest number. Those disagree on
+    whether −0.0 equals 0.0, so rows that tie up to a float zero stay together.
 
     Raises :class:`~laminar.errors.ConfigError` for invalid or conflicting arguments, and
     :class:`~laminar.errors.UnsupportedKeyError` for keys that have no order.
@@ -54,9 +56,8 @@ class RangePartitioner:
     ) -> None:
         self.by = _orders(by)
         self.nodes: tuple[NodeId, ...] = checked_nodes(nodes)
-        if nulls not in _PLACES:
-            raise ConfigError(f"nulls must be 'at_start' or 'at_end', got {nulls!r}")
         self.nulls = nulls
+        self._null_orders = null_orders(nulls, list(self.by))
         self._bounds = _key_columns(boundaries, self.by)
         self.boundaries = pa.table(dict(zip(self.by, self._bounds, strict=True)))
         if boundaries.num_rows != len(self.nodes) - 1:
@@ -84,18 +85,16 @@ class RangePartitioner:
         All rows of a hot key still go to one node, and the remaining rows
         are divided among the others as evenly as the sample allows. Every node of an exchange
         must use the same boundaries: compute them once and distribute :attr:`boundaries`.
-
-        Raises :class:`ConfigError` when the sample has no rows.
+        Those of an empty sample are valid, but divide nothing.
         """
         orders = _orders(by)
         tables = [_key_table(batch, orders) for batch in batches]
         if not sum(table.num_rows for table in tables):
-            raise ConfigError("ranges cannot be computed from a sample without rows")
-        sample = pa.concat_tables(tables).combine_chunks()
+            unknown = pa.table(dict.fromkeys(orders, pa.nulls(max(0, len(nodes) - 1))))
+            return cls(orders, nodes, unknown, nulls=nulls)
+        sample = pa.concat_tables(tables, promote_options="default").combine_chunks()
         columns = [_one_array(column) for column in sample.columns]
-        places = _combined(
-            [_ranks(c, o, nulls) for c, o in zip(columns, orders.values(), strict=True)]
-        )
+        places = _row_ranks(columns, orders.values(), null_orders(nulls, list(orders)))
         sorted_rows = np.argsort(places, kind="stable")
         firsts = _first_rows(places[sorted_rows], len(nodes))
         return cls(orders, nodes, sample.take(sorted_rows[firsts]), nulls=nulls)
@@ -104,7 +103,7 @@ class RangePartitioner:
         """Raise :class:`UnsupportedKeyError` unless batches of ``schema`` can be split."""
         for bound, name in zip(self._bounds, self.by, strict=True):
             kind = _comparable_type(schema.field(column_index(schema, name)).type, name)
-            if kind != bound.type:
+            if kind != bound.type and pa.null() not in (kind, bound.type):
                 raise UnsupportedKeyError(
                     f"key column {name!r} is {kind}, but its boundaries are {bound.type}: "
                     "cast one of them"
@@ -141,18 +140,16 @@ class RangePartitioner:
 
     def _prefixes(self, first_key: pa.Array[Any]) -> npt.NDArray[np.uint64] | None:
         descending = next(iter(self.by.values())) == "descending"
-        return key_prefixes(first_key, descending=descending, nulls_first=self.nulls == "at_start")
+        nulls_first = self._null_orders[0] == "at_start"
+        return key_prefixes(first_key, descending=descending, nulls_first=nulls_first)
 
     def _places(
         self, columns: Sequence[pa.Array[Any]], chosen: Positions | None = None
     ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
         """Order-preserving ranks of the ``chosen`` boundaries, by default all, and of the rows."""
         bounds = self._bounds if chosen is None else [gather(key, chosen) for key in self._bounds]
-        ranks = [
-            _ranks(pa.concat_arrays([bound, column]), order, self.nulls)
-            for bound, column, order in zip(bounds, columns, self.by.values(), strict=True)
-        ]
-        places = _combined(ranks)
+        keys = list(map(_concatenated, bounds, columns))
+        places = _row_ranks(keys, self.by.values(), self._null_orders)
         count = len(bounds[0])
         return places[:count], places[count:]
 
@@ -167,7 +164,7 @@ def range_boundaries(
 ) -> pa.Table:
     """The ``boundaries`` for :meth:`laminar.Node.shuffle` that divide ``sample`` evenly.
 
-    ``sample`` is any Arrow data with at least one row. See :meth:`RangePartitioner.from_sample`.
+    ``sample`` is any Arrow data. See :meth:`RangePartitioner.from_sample`.
     """
     key = [by] if isinstance(by, str) else by
     rows = pa.table(cast("Any", sample))
@@ -178,6 +175,19 @@ def range_boundaries(
 def range_names(count: int) -> list[str]:
     """Stand-ins for the nodes of a partitioner whose ranges are not nodes."""
     return [str(number) for number in range(count)]
+
+
+def null_orders(nulls: Nulls, columns: Sequence[Any]) -> list[NullOrder]:
+    """Where each of ``columns`` has its nulls. Raises :class:`ConfigError`."""
+    given: dict[Any, Any] = (
+        dict(nulls) if isinstance(nulls, Mapping) else dict.fromkeys(columns, nulls)
+    )
+    for column, place in given.items():
+        if column not in columns:
+            raise ConfigError(f"nulls names {column!r}, which is not in by: correct or remove it")
+        if place not in _PLACES:
+            raise ConfigError(f"nulls must be 'at_start' or 'at_end', got {place!r}")
+    return [given.get(column, "at_end") for column in columns]
 
 
 def _first_rows(places: npt.NDArray[np.int64], nodes: int) -> list[int]:
@@ -195,23 +205,39 @@ def _first_rows(places: npt.NDArray[np.int64], nodes: int) -> list[int]:
     return sorted(firsts)
 
 
-def _combined(ranks: Sequence[npt.NDArray[np.int64]]) -> npt.NDArray[np.int64]:
-    """Combine per-column ranks into one rank per row, in lexicographic order."""
-    whole = ranks[0]
-    for more in ranks[1:]:
+def _concatenated(bound: Any, column: Any) -> pa.Array[Any]:
+    """Either may have the null type."""
+    kind = column.type if pat.is_null(bound.type) else bound.type
+    return pa.concat_arrays([bound.cast(kind), column.cast(kind)])
+
+
+def _row_ranks(
+    columns: Sequence[Any], orders: Iterable[Order], nulls: Sequence[NullOrder]
+) -> npt.NDArray[np.int64]:
+    """One rank for each row, in the lexicographic order of ``columns``."""
+    first, *others = map(_ranks, columns, orders, nulls)
+    whole, is_after_zero = first, np.zeros(len(first), np.bool_)
+    for previous, more in zip(columns, others, strict=False):
+        if pat.is_floating(previous.type):
+            is_after_zero |= previous.to_numpy(zero_copy_only=False) == 0
+        more[is_after_zero] = 0
         # Re-rank densely so that the product does not overflow 64 bits.
         pairs = whole * (int(more.max(initial=0)) + 1) + more
         whole = np.unique(pairs, return_inverse=True)[1].astype(np.int64)
     return whole
 
 
-def _ranks(column: pa.Array[Any], order: Order, nulls: Nulls) -> npt.NDArray[np.int64]:
-    """Dense ranks of the values of ``column``; equal values have equal ranks."""
+def _ranks(column: pa.Array[Any], order: Order, nulls: NullOrder) -> npt.NDArray[np.int64]:
+    """Ranks of the values of ``column``; equal values have equal ranks."""
     if pat.is_null(column.type):
         return np.zeros(len(column), np.int64)
-    keys: Any = [("", order, nulls)]
-    ranks = pc.rank(column, sort_keys=keys, tiebreaker="dense")
-    return ranks.to_numpy().astype(np.int64)
+    # Arrow keeps NaN beside the nulls, so only its default order has NaN as the largest number.
+    ranks, end = pc.rank(column, tiebreaker="dense").to_numpy().astype(np.int64), len(column) + 1
+    if order == "descending":
+        ranks = end - ranks
+    if column.null_count:
+        ranks[~valid_rows(column)] = 0 if nulls == "at_start" else end
+    return ranks
 
 
 def _orders(by: Sequence[str] | Mapping[str, Order]) -> dict[str, Order]:

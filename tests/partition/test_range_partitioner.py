@@ -19,18 +19,15 @@ VALUES = st.none() | st.floats(width=32) | st.sampled_from([0.0, -0.0, 1.0, math
 
 def compare(one, other, orders, nulls):
     """The order of two keys as the documentation has it."""
-    for left, right, order in zip(one, other, orders, strict=True):
-        places = [_place(value, nulls) for value in (left, right)]
+    for left, right, order, null_order in zip(one, other, orders, nulls, strict=True):
+        if (left is None) != (right is None):
+            return 1 if (left is None) == (null_order == "at_end") else -1
+        places = [(v != v, 0 if v is None or v != v else v) for v in (left, right)]
         if places[0] != places[1]:
-            return places[0] - places[1]
-        if places[0] == 0 and left != right:
-            return (1 if left > right else -1) * (1 if order == "ascending" else -1)
+            return 1 if (places[0] > places[1]) == (order == "ascending") else -1
+        if left == 0:
+            break
     return 0
-
-
-def _place(value, nulls):
-    place = 2 if value is None else 1 if value != value else 0
-    return -place if nulls == "at_start" else place
 
 
 @pytest.mark.slow
@@ -38,7 +35,7 @@ def _place(value, nulls):
     rows=st.lists(st.tuples(VALUES, VALUES), min_size=1, max_size=30),
     bounds=st.lists(st.tuples(VALUES, VALUES), min_size=3, max_size=3),
     orders=st.tuples(*[st.sampled_from(["ascending", "descending"])] * 2),
-    nulls=st.sampled_from(["at_start", "at_end"]),
+    nulls=st.tuples(*[st.sampled_from(["at_start", "at_end"])] * 2),
 )
 def test_a_row_is_routed_to_the_node_of_its_range(rows, bounds, orders, nulls):
     sort_key = functools.cmp_to_key(lambda x, y: compare(x, y, orders, nulls))
@@ -49,7 +46,7 @@ def test_a_row_is_routed_to_the_node_of_its_range(rows, bounds, orders, nulls):
         {name: pa.array([row[n] for row in bounds], pa.float64()) for n, name in enumerate("xy")}
     )
     by = dict(zip("xy", orders, strict=True))
-    partitioner = RangePartitioner(by, NODES, boundaries, nulls=nulls)
+    partitioner = RangePartitioner(by, NODES, boundaries, nulls=dict(zip("xy", nulls, strict=True)))
     found = {}
     for index, part in partitioner.split(batch):
         assert part.schema.equals(batch.schema, check_metadata=True)
@@ -182,6 +179,8 @@ def test_no_rows_give_no_parts():
         (["x"], "abc", {"x": [2, 1]}, {}, "not in the order"),
         ({"x": "descending"}, "abc", {"x": [1, 2]}, {}, "not in the order"),
         (["x"], "ab", {"x": [1]}, {"nulls": "first"}, "'at_start' or 'at_end'"),
+        (["x"], "ab", {"x": [1]}, {"nulls": {"x": "first"}}, "'at_start' or 'at_end'"),
+        (["x"], "ab", {"x": [1]}, {"nulls": {"y": "at_end"}}, "'y', which is not in by"),
     ],
 )
 def test_arguments_are_checked(by, nodes, bounds, more, message):
@@ -189,11 +188,18 @@ def test_arguments_are_checked(by, nodes, bounds, more, message):
         RangePartitioner(by, list(nodes), pa.record_batch(bounds), **more)
 
 
-def test_a_sample_needs_rows():
-    with pytest.raises(ConfigError, match="without rows"):
-        RangePartitioner.from_sample(
-            [pa.record_batch({"x": pa.array([], pa.int8())})], ["x"], ["a", "b"]
-        )
+@pytest.mark.parametrize("sample", [[], [pa.table({"x": []})], [pa.table({"x": [1]})[:0]]])
+def test_the_boundaries_of_an_empty_sample_take_any_key(sample):
+    partitioner = RangePartitioner.from_sample(sample, ["x"], NODES)
+    for values in [2, None, 1], ["b", None, "a"], [0.5, None, math.nan]:
+        assert partitioner.indices(pa.record_batch({"x": values})).tolist() == [0, 3, 0]
+
+
+def test_a_key_without_a_type_goes_where_nulls_go():
+    sample = [pa.table({"x": [None]}), pa.table({"x": range(8)})]
+    for nulls, expected in ("at_start", 0), ("at_end", 3):
+        partitioner = RangePartitioner.from_sample(sample, ["x"], NODES, nulls=nulls)
+        assert partitioner.indices(pa.record_batch({"x": [None]})).tolist() == [expected]
 
 
 @pytest.mark.parametrize(

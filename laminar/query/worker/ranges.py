@@ -23,7 +23,13 @@ from laminar.arrow.codec import copied
 from laminar.arrow.compaction import to_ipc_stream
 from laminar.arrow.unifying import concat
 from laminar.partition.gather import array_of, gather_rows
-from laminar.partition.range_partitioner import Nulls, Order, RangePartitioner, range_names
+from laminar.partition.range_partitioner import (
+    NullOrder,
+    Nulls,
+    Order,
+    RangePartitioner,
+    range_names,
+)
 from laminar.query.plan.operators import SortKey
 
 SAMPLE_ROWS: Final = 512
@@ -136,30 +142,20 @@ def _combine_samples(samples: Sequence[tuple[int, bytes]]) -> pa.RecordBatch:
 
 
 def _partitioner_order(order: Sequence[SortKey]) -> tuple[dict[str, Order], Nulls]:
-    """Express a sort order as the arguments ``by`` and ``nulls`` of a ``RangePartitioner``.
-
-    A partitioner puts the nulls of all columns at the same end. A key that needs them at the other
-    end is therefore preceded by an "is null" column.
-    """
+    """Express a sort order as the arguments ``by`` and ``nulls`` of a ``RangePartitioner``."""
     by: dict[str, Order] = {}
+    nulls: dict[str, NullOrder] = {}
     for number, key in enumerate(order):
-        if key.nulls_first != order[0].nulls_first:
-            by[f"{number} is null"] = "descending" if key.nulls_first else "ascending"
         by[str(number)] = "descending" if key.is_descending else "ascending"
-    return by, "at_start" if order[0].nulls_first else "at_end"
+        nulls[str(number)] = "at_start" if key.nulls_first else "at_end"
+    return by, nulls
 
 
 def _comparable_keys(batch: pa.RecordBatch, order: Sequence[SortKey]) -> pa.RecordBatch:
     """Compute the columns that :func:`_partitioner_order` names."""
-    columns: dict[str, Any] = {}
-    for number, key in enumerate(order):
-        column = batch.column(key.position)
-        if key.nulls_first != order[0].nulls_first:
-            columns[f"{number} is null"] = column.is_null()
-        if pat.is_floating(column.type):
-            column = total_order(column)
-        columns[str(number)] = column
-    return pa.RecordBatch.from_arrays(list(columns.values()), list(columns))
+    columns = [batch.column(key.position) for key in order]
+    keys = [total_order(column) if pat.is_floating(column.type) else column for column in columns]
+    return pa.RecordBatch.from_arrays(keys, [str(number) for number in range(len(order))])
 
 
 def total_order(floats: Any) -> Any:

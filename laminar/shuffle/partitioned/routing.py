@@ -18,7 +18,13 @@ from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import VNODES_MAX
 from laminar.partition.numbered_partitioner import NumberedPartitioner, numbers_of
 from laminar.partition.partitioner import Column, checked_nodes, column_index
-from laminar.partition.range_partitioner import Nulls, Order, RangePartitioner, range_names
+from laminar.partition.range_partitioner import (
+    Nulls,
+    Order,
+    RangePartitioner,
+    null_orders,
+    range_names,
+)
 
 Key: TypeAlias = Column | Sequence[Column] | Mapping[str, Order] | Mapping[int, Order]
 
@@ -162,4 +168,5 @@ def _ranges(
     names = [f"#{number} of by" for number in range(1, len(columns) + 1)]
     keys = pa.table([boundaries.column(index) for index in indices], names=names)
     by = dict(zip(names, orders, strict=True)) if orders else names
-    return RangePartitioner(by, range_names(len(boundaries) + 1), keys, nulls=nulls)
+    by_name = dict(zip(names, null_orders(nulls, columns), strict=True))
+    return RangePartitioner(by, range_names(len(boundaries) + 1), keys, nulls=by_name)

@@ -61,7 +61,7 @@ class WriteOptions(NamedTuple):
         by = tuple(self.by) if type(self.by) is list else self.by
         key = WriteOptions(by, self.partitions, None, self.boundaries, self.nulls, self.hash)
         is_plain = self.boundaries is None and type(self.partitions) in (int, NoneType)
-        is_plain = is_plain and all(
+        is_plain = (is_plain and type(self.nulls) is str) and all(
             type(it) is str for it in (by if type(by) is tuple else [by or ""])
         )
         routing: Routing = (_cached_routing if is_plain else _routing)(key, broadcast)
