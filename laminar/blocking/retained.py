@@ -36,10 +36,11 @@ class _Passed(list["_Scans"]):
 class BlockingShuffleReader(RepeatableReader):
     """A ``pyarrow.RecordBatchReader``; created by :func:`laminar.read_shuffle` or a blocking node.
 
-    An engine may scan it several times. DuckDB and polars replace an error of their input by one
-    of their own: use the reader in a ``with`` block, which then raises the
-    :class:`~laminar.errors.OutputLostError` itself, or the exception of a signal handler. The error
-    has the lost outputs of all readers whose blocks it leaves.
+    DuckDB scans a reader only once, so give each scan its own; other engines may scan it again.
+    DuckDB and polars replace an error of their input by one of their own: use the reader in a
+    ``with`` block, which then raises the :class:`~laminar.errors.OutputLostError` itself, or the
+    exception of a signal handler. The error has the lost outputs of all readers whose blocks it
+    leaves.
 
     Threads that iterate at the same time get each batch once between them; an error in one fails
     all. An iteration that begins after the end raises :class:`~laminar.errors.ClosedError`, so
