@@ -71,14 +71,16 @@ def unpin(batch: pa.RecordBatch) -> pa.RecordBatch:
         column = batch.column(index)
         held = sum(roots_of(column.buffers()).values())
         if held > SLACK_BYTES and held > PINNED_TIMES_MAX * _own_bytes(column) + SLACK_BYTES:
-            batch = batch.set_column(index, field, _copied(column))
+            batch = batch.set_column(index, field, copied_array(column))
     return batch
 
 
 def with_own_views(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Copy the columns that have views, whose values gathering leaves in their source's memory."""
     for index in _columns_with_views(batch.schema):
-        batch = batch.set_column(index, batch.schema.field(index), _copied(batch.column(index)))
+        batch = batch.set_column(
+            index, batch.schema.field(index), copied_array(batch.column(index))
+        )
     return batch
 
 
@@ -114,11 +116,22 @@ def to_ipc_stream(parts: Sequence[pa.RecordBatch | pa.Table]) -> pa.Buffer:
     return sink.getvalue()
 
 
-def _copied(column: pa.Array[Any]) -> pa.Array[Any]:
+def _copied_buffer(buffer: Any) -> pa.Buffer:
+    copy = pa.allocate_buffer(buffer.size if buffer else 0)
+    memoryview(copy).cast("B")[:] = memoryview(buffer or b"").cast("B")
+    return copy
+
+
+def copied_array(column: pa.Array[Any]) -> pa.Array[Any]:
+    """The values of ``column`` in buffers that keep no other memory alive."""
     if len(column) == 0:
         return no_rows(column.type)
     if is_plain(column.type):
         return gather(column, np.arange(len(column)))
+    if is_view(column.type):
+        validity, views, *data = gather(column, np.arange(len(column))).buffers()
+        buffers = [validity, views, *map(_copied_buffer, data)]
+        return pa.Array.from_buffers(column.type, len(column), buffers)
     # Gathering a nested array may still share the data buffers of views, so copy through IPC.
     schema = pa.schema([pa.field("", column.type)])
     stream = to_ipc_stream([trim(pa.RecordBatch.from_arrays([column], schema=schema))])

@@ -15,6 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
+from laminar.arrow.compaction import copied_array
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import bitmap_of, buffer_of, compact, gather, null_row, valid_rows
 from laminar.partition.hashing import raw_values
@@ -191,7 +192,9 @@ class TextColumn(FixedColumn):
 
     def set(self, slots: Slots, values: pa.Array[Any]) -> None:
         """See :class:`Column`."""
-        views: Any = compact(values.cast(self._kind))
+        self._set_views(slots, copied_array(values.cast(self._kind)))
+
+    def _set_views(self, slots: Slots, views: Any) -> None:
         valid = valid_rows(views)
         words = self._raw(views).view(np.int32).reshape(-1, 4).copy()
         words[~valid] = 0
@@ -237,7 +240,7 @@ class TextColumn(FixedColumn):
         kept = super().get(slots).cast(large)
         self._cells[:] = np.zeros(1, self._cells.dtype)  # free slots refer to nothing
         self._blocks, self._long, self.outside_bytes = [], 0, 0
-        self.set(slots, kept)
+        self._set_views(slots, compact(kept.cast(self._kind)))
 
     def _array(self, cells: npt.NDArray[Any], valid: Flags) -> pa.Array[Any]:
         validity = None if valid.all() else bitmap_of(valid)

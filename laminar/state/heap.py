@@ -15,7 +15,9 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from laminar.partition.gather import gather, null_row
+from laminar.arrow.compaction import copied_array
+from laminar.arrow.nested_types import any_type
+from laminar.partition.gather import gather, is_view, null_row
 
 Positions = npt.NDArray[np.int64]
 
@@ -29,13 +31,16 @@ class Heap:
     def __init__(self, kind: pa.DataType) -> None:
         self._chunks = [null_row(kind)]
         self._count = 1
+        self._has_views = any_type(kind, is_view)
 
     def append(self, values: pa.Array[Any]) -> Positions:
         """Append ``values``, and return their positions."""
         first = self._count
         self._count += len(values)
         # Copy, because ``values`` may be a small slice of a large buffer.
-        self._chunks.append(gather(values, np.arange(len(values))))
+        self._chunks.append(
+            copied_array(values) if self._has_views else gather(values, np.arange(len(values)))
+        )
         while len(self._chunks) > 2 and len(self._chunks[-2]) < 2 * len(self._chunks[-1]):
             last = self._chunks.pop()
             self._chunks[-1] = pa.concat_arrays([self._chunks[-1], last])

@@ -20,12 +20,13 @@ import pyarrow.compute as pc
 import pyarrow.types as pat
 
 from laminar.arrow.codec import ArrowData, single_batch
+from laminar.arrow.compaction import copied_array
 from laminar.arrow.ipc_limits import check_carried
 from laminar.arrow.nested_types import any_type
 from laminar.arrow.pandas_index import without_undeclared_index
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, SchemaError
-from laminar.partition.gather import decoded, gather
+from laminar.partition.gather import decoded, gather, is_view
 from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
 from laminar.partition.partitioner import column_index, key_names
 from laminar.state.chunks import WRITE_BYTES, Delta, RestoredDelta, least_rows, read_chunks
@@ -325,8 +326,11 @@ class KeyedState:
         if found is None or not all(map(pa.Array.equals, keys, found.keys)):
             hashes = hash_columns(keys)
             slots = self._index.find(hashes, self._same(keys))
-            # Keys other than text may share the memory of a DataFrame, which can change in place.
-            copies = [key if view_type(key.type) else pa.concat_arrays([key]) for key in keys]
+            # Keys may share the memory of a whole batch, or of a DataFrame that changes in place.
+            copies = [
+                copied_array(key) if any_type(key.type, is_view) else pa.concat_arrays([key])
+                for key in keys
+            ]
             found = self._found = _Found(copies, hashes, slots)
         return found.hashes, found.slots
 
