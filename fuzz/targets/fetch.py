@@ -1,4 +1,4 @@
-"""Both ends of a fetch connection: FETCH and DROP frames, and the BLOCKS frames that answer them.
+"""Both ends of a fetch connection: FETCH, DROP and LEASE frames, and their BLOCKS frames.
 
 A request gets exactly the rows that it names, up to its limit or to a lost output. A drop frees
 only what it names. A response gives a read the number of rows in its handle, or loses the output,
@@ -128,6 +128,7 @@ def check(data: bytes) -> None:
         mode, body = source.u8() % 4, source.take(source.u16())
         if mode in (FETCH, DROP):
             (_serve if mode == FETCH else _drop)(body)
+            _lease(body)
         else:
             response += _framed(BLOCKS, body) if mode == ANSWER else body
     if response:
@@ -185,9 +186,18 @@ def _drop(body: bytes) -> None:
     expect(left == others - set(drop.outputs), "a drop frees other outputs than it names")
 
 
+def _lease(body: bytes) -> None:
+    try:
+        messages.decode_lease(body)
+    except ProtocolError:
+        return
+    frames = list(_frames(_respond(Kind.LEASE, body)))
+    expect(frames == [(b"", Answer([], [], True, {}))], f"a lease is answered with {frames}")
+
+
 def _read(response: bytes) -> None:
     decoder = RowDecoder(ROWS.schema, Concatenator(ROWS.schema), HeaderCache(0), lambda _: True)
-    read = Read([OUTPUT], None, ALL_ROWS, decoder, 8 << 20)
+    read = Read([OUTPUT], [], None, ALL_ROWS, decoder, 8 << 20, None)
     fetch = Fetch(read.to_request(8 << 20, 8 << 20), decoder)
     fetch.request()
     try:
@@ -225,6 +235,7 @@ def seeds() -> Iterator[tuple[str, bytes]]:
         yield name, _entry(FETCH, encode(request))
     yield "drop", _entry(DROP, encode(Drop([ID, bytes(16)])))
     yield "drop-shuffle", _entry(DROP, encode(Drop([], b"plain")))
+    yield "lease", _entry(DROP, encode(messages.Lease(7, True)))
     yield "drop-not-utf8", _entry(DROP, encode([[ID], b"\xff"]))
 
     short = replace(VALID, slices=[(*VALID.slices[0][:3], 2)])

@@ -36,13 +36,18 @@ class FixedSchema:
         """Raise :class:`~laminar.errors.SchemaError` if ``schema`` is another one."""
         if not schema.equals(self.schema):
             raise _schema_error(self.schema, schema)
-        for number, expected in self._parameters.items():
-            for (path, key), value in _parameters(schema.field(number)):
-                if expected.get((path, key), value) != value:
-                    raise SchemaError(
-                        f"column {number + 1} {_column(schema.field(number))} differs between "
-                        f"batches in {_TYPE_KEYS[key]}; cast all batches of an input to one type"
-                    )
+        for number in self._parameters:
+            self.check_meaning(number, schema.field(number))
+
+    def check_meaning(self, number: int, field: pa.Field[Any]) -> None:
+        """Raise ``SchemaError`` if metadata gives ``field`` another meaning than that column."""
+        expected = self._parameters.get(number, {})
+        for (path, key), value in _parameters(field) if expected else ():
+            if expected.get((path, key), value) != value:
+                raise SchemaError(
+                    f"column {number + 1} {_column(field)} differs between batches in "
+                    f"{_TYPE_KEYS[key]}; cast all batches of an input to one type"
+                )
 
 
 def _parameters(field: Any, path: str = "") -> Iterator[tuple[tuple[str, bytes], bytes]]:
@@ -71,13 +76,20 @@ def without_row_labels(schema: pa.Schema) -> pa.Schema:
 
 def _schema_error(expected: pa.Schema, found: pa.Schema) -> SchemaError:
     """Name only the first difference: peers receive a truncated message."""
-    pairs = enumerate(zip_longest(expected, found), 1)
+    pairs = enumerate(zip_longest(expected, found))
     number, old, new = next(
         (n, old, new) for n, (old, new) in pairs if old is None or new is None or old != new
     )
+    return column_error(number, old, new, "cast all batches of an input to one schema")
+
+
+def column_error(
+    number: int, expected: pa.Field[Any] | None, found: pa.Field[Any] | None, remedy: str
+) -> SchemaError:
+    """The error for the column at position ``number``, which may be missing on either side."""
     return SchemaError(
-        f"column {number} differs between batches: expected {_column(old)}, got {_column(new)}; "
-        "cast all batches of an input to one schema"
+        f"column {number + 1} differs between batches: expected {_column(expected)}, got "
+        f"{_column(found)}; {remedy}"
     )
 
 

@@ -29,7 +29,8 @@ from laminar.shuffle.keywords import OutputKeywords, ShuffleKeywords, WriteKeywo
 from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.storage.store_paths import StorePath
 from laminar.support.forks import is_inherited, unless_forked
@@ -194,13 +195,22 @@ class BlockingNode:
         *,
         schema: pa.Schema | None = None,
         store: StorePath | None = None,
+        part: Sequence[int] | None = None,
+        broadcast: bool = False,
         timeout_s: float | None = None,
     ) -> BlockingShuffleReader:
         """Read outputs as a ``pyarrow.RecordBatchReader``; see :meth:`Node.read_shuffle`.
 
         The reader raises :class:`TimeoutError` if it waits ``timeout_s`` for its next rows.
         """
-        return self._read(ReadOptions.of(outputs, partitions, schema, store), timeout_s)
+        options = ReadOptions.of(outputs, partitions, schema, store, part, broadcast)
+        return self._read(options, timeout_s)
+
+    @checks_arguments(outputs="pass handles that the dead worker holds")
+    def declare_dead(self, outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> None:
+        """Tell all nodes that these outputs' holders are dead; see :meth:`Node.declare_dead`."""
+        handles = as_handle_list(outputs)  # the user's iterator runs in the calling thread
+        self._thread.call(self._source.declare_dead, handles)
 
     def _read(self, options: ReadOptions, timeout_s: float | None = None) -> BlockingShuffleReader:
         return BlockingShuffleReader(self._thread, self._retained.fetcher, options, timeout_s)

@@ -16,8 +16,8 @@ from laminar.blocking.portal import checked_timeout
 from laminar.errors import ClosedError, LaminarError, OutputLostError
 from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.losses import combined
-from laminar.shuffle.retained.options import ReadOptions
 from laminar.shuffle.retained.read import Read
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.support.forks import inherited_error, is_inherited
 from laminar.support.interrupts import is_interrupt
 from laminar.support.loop_thread import LoopThread, Reply

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Unpack
 
 import pyarrow as pa
@@ -17,7 +17,8 @@ from laminar.shuffle.keywords import RowKeywords, takes_keywords
 from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.retained.drops import drop_remote_outputs
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions, check_readable
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions, check_readable
 from laminar.shuffle.retained.writing import write_blocking
 from laminar.shuffle.statistics import StoreStatistics
 from laminar.shuffle.stored.client import (
@@ -54,6 +55,8 @@ def read_shuffle(
     *,
     schema: pa.Schema | None = None,
     store: StorePath | None = None,
+    part: Sequence[int] | None = None,
+    broadcast: bool = False,
     timeout_s: float | None = None,
     config: NodeConfig | ShuffleConfig | None = None,
 ) -> BlockingShuffleReader:
@@ -64,8 +67,10 @@ def read_shuffle(
     if its URI has any. The reader raises :class:`~laminar.errors.OutputLostError`, and
     :class:`TimeoutError` if it waits ``timeout_s`` for its next rows.
     """
-    options = ReadOptions.of(outputs, partitions, schema, store)
-    return BlockingShuffleReader(*process_fetcher(config, options.outputs), options, timeout_s)
+    options = ReadOptions.of(outputs, partitions, schema, store, part, broadcast)
+    return BlockingShuffleReader(
+        *process_fetcher(config, options.all_outputs()), options, timeout_s
+    )
 
 
 @checks_arguments()

@@ -109,7 +109,7 @@ class ReadWork:
                 schema=source.held_schema,
             )
         digest = xxh3_128_digest(handle._rows.tobytes())
-        return Output(handle.rows, handle.size_bytes, handle, digest)
+        return Output(handle.rows, handle._rows_bytes, handle, digest)
 
     def _counted(
         self, attempt: Attempt, source: FunctionInput, splits: Sequence[Split]

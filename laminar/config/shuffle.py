@@ -195,7 +195,8 @@ class ShuffleConfig:
 
     close_timeout_s: float = _DefaultSeconds.CLOSE_TIMEOUT_S
     """Graceful close timeout for an unreachable peer. A busy peer gets ``busy_timeout_s``. Unless
-    you set it, a peer whose host is silent, as in an outage, gets ``reconnect_timeout_s``."""
+    you set it, a peer whose host is silent, as in an outage, gets ``reconnect_timeout_s``.
+    A closing node also waits this long for the running reads of its retained outputs."""
 
     stall_warning_s: float = 30.0
     """A send, barrier alignment or checkpoint that waits this long logs what it waits for."""
@@ -205,6 +206,9 @@ class ShuffleConfig:
 
     The default is 192 MiB, or no limit on channels if ``window_bytes`` is set.
     """
+
+    broadcast_memory_bytes: int = GIB
+    """Memory for the rows that reads with ``broadcast=True`` share. Beyond it, each fetches."""
 
     input_timeout_s: float | None = None
     """How long an exchange waits for an input that is not running; ``inf`` for no limit.

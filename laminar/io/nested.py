@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import pyarrow as pa
 
 from laminar.arrow.nested_types import with_fields
+from laminar.partition.gather import decoded, is_view
 
 Field: TypeAlias = "pa.Field[Any]"
 FieldPath: TypeAlias = tuple[str, ...]
@@ -48,7 +49,10 @@ def decoded_type(kind: Any) -> Any:
 
 def decoded_array(array: Any) -> Any:
     """The values of a dictionary array; any other array itself."""
-    return array.dictionary_decode() if pa.types.is_dictionary(array.type) else array
+    if not pa.types.is_dictionary(array.type):
+        return array
+    # Arrow cannot decode views, which are the categories of polars.
+    return decoded(array) if is_view(array.type.value_type) else array.dictionary_decode()
 
 
 def children(kind: Any) -> dict[str, Field]:

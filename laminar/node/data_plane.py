@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar, Unpack
+from typing import TypeVar, Unpack, cast
 
 import pyarrow as pa
 
 from laminar.arrow.codec import ArrowData
+from laminar.cluster.kv import ClusterKv
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ClosedError
 from laminar.model import NodeId
+from laminar.node.dead_holders import publish_dead
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.exchange.exchange import PARTITIONER_REMEDY, Exchange
 from laminar.shuffle.keywords import OutputKeywords, ShuffleKeywords, WriteKeywords, takes_keywords
@@ -19,7 +21,8 @@ from laminar.shuffle.partitioned.bounded_input import Rows
 from laminar.shuffle.partitioned.shuffle import PartitionedShuffle
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.handle import Partitions, ShuffleOutput, as_handle_list
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
@@ -80,13 +83,15 @@ class DataPlane(AsyncOnly):
         """Distribute a bounded input into ``partitions``, which are spread evenly over ``nodes``.
 
         Rows are hashed ``by`` key, into 64 partitions by default, or with ``boundaries`` divided
-        into ranges of the key. Without ``by``, ``insert`` names the partitions. With ``broadcast``,
-        every node has all rows in partition 0. With ``gather``, that node has all partitions: by
-        default one for each sender. A partition keeps the order of each sender's rows.
+        into ranges of the key. With ``spread``, they go to the partitions in turn. Otherwise
+        ``insert`` names the partitions. With ``broadcast``, every node has all rows in partition 0.
+        With ``gather``, that node has all partitions: by default one for each sender. A partition
+        keeps the order of each sender's rows.
 
         Every node calls this with the same ``name``; reuse a name with a higher ``epoch``. Rows
         beyond this node's ``memory_limit`` spill to ``spill_dir``: one folder or several, by
-        default the temporary one. ``schema`` is required only if no node may insert anything.
+        default the temporary one. ``compress_spills`` saves space there. ``schema`` converts the
+        rows, if no value changes; it is required only if no node may insert anything.
         """
         exchange = partial(self.exchange, name, epoch=epoch)
         stall_s = self.sender.config.stall_warning_s
@@ -101,9 +106,11 @@ class DataPlane(AsyncOnly):
     ) -> ShuffleOutput:
         """Partition one task's ``rows``, keep them on this node, and return their handle.
 
-        Rows are placed as by :meth:`shuffle`: ``by`` key, by ranges, or in the given ``partition``,
-        which is one integer, one per row, or a function that returns either for each batch. With
-        none of these there is a single partition.
+        Rows are placed as by :meth:`shuffle`: ``by`` key, by ranges, ``spread``, or in the given
+        ``partition``, which is one integer, one per row, or a function that returns either for each
+        batch. With none of these there is a single partition. A read refuses two outputs with the
+        same ``name`` and ``task``, which are attempts of one task.
+
         Each call makes a new output; ``name`` groups them for :meth:`drop_shuffle`. With the id of
         a node as ``owner``, the output is freed when that node leaves or restarts, or has been dead
         for ``ShuffleConfig.owner_grace_s``. With a shared folder or a bucket's URI as ``store``,
@@ -123,17 +130,36 @@ class DataPlane(AsyncOnly):
         *,
         schema: pa.Schema | None = None,
         store: StorePath | None = None,
+        part: Sequence[int] | None = None,
+        broadcast: bool = False,
     ) -> ShuffleReader:
         """Read ``partitions``, by default all, of ``outputs`` on any nodes and in any stores.
 
-        Rows come in the order of the handles, then of ``partitions``, then of writing. ``schema``
-        is required only if there may be no outputs, and ``store`` only if its URI has credentials,
-        which handles do not contain. Raises
+        Rows come in the order of the handles, then of ``partitions``, then of writing. With
+        ``part=(i, n)``, the read has only the ``i``-th of ``n`` equal ranges of these rows.
+        ``outputs`` may include copies of an output, which are read if its holder is gone. Reads
+        with ``broadcast`` and equal arguments share one fetch of all rows, and their memory.
+
+        ``schema`` converts the rows, if no value changes. It is required only if there may be no
+        outputs, and ``store`` only if its URI has credentials, which handles do not contain. Raises
         :class:`~laminar.errors.PartitionerMismatchError` or :class:`~laminar.errors.SchemaError`
         if the outputs disagree. The reader raises :class:`~laminar.errors.OutputLostError`.
         """
-        options = ReadOptions.of(outputs, partitions, schema, store)
+        options = ReadOptions.of(outputs, partitions, schema, store, part, broadcast)
         return self._require(self._retained).read(options)
+
+    @checks_arguments(outputs="pass handles that the dead worker holds")
+    async def declare_dead(self, outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> None:
+        """Tell all nodes that the processes which hold ``outputs`` are dead.
+
+        Running and later reads of any of their outputs then use a copy, or raise
+        :class:`~laminar.errors.OutputLostError`, without waiting. A new process with the same node
+        id is not affected. Stored outputs are ignored. This cannot be undone.
+        """
+        fetcher = self._require(self._retained).fetcher
+        if processes := [output._process for output in as_handle_list(outputs) if output.node]:
+            fetcher.declare_dead(processes)
+            await publish_dead(self.kv, cast("Iterable[bytes]", fetcher.dead))
 
     @takes_keywords(OutputKeywords)
     async def copy_output(
@@ -193,6 +219,11 @@ class DataPlane(AsyncOnly):
         """
         handles = with_credentials(as_handle_list(outputs), store)
         await self._require(self._retained).drop_outputs(handles)
+
+    @property
+    def kv(self) -> ClusterKv:
+        """The keys of all nodes."""
+        raise NotImplementedError("only a Node has a KV")
 
     def _current_members(self) -> list[NodeId]:
         raise NotImplementedError("only a Node knows the members of its cluster")

@@ -27,6 +27,7 @@ from laminar.net.tcp import TcpNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.control_plane import ControlPlane
 from laminar.node.data_plane import DataPlane
+from laminar.node.dead_holders import follow_dead
 from laminar.node.doctor.status import Status, encode
 from laminar.node.event_logger import EventLogger, log
 from laminar.node.events import Event
@@ -70,9 +71,9 @@ class Node(DataPlane):
             nodes = await node.ready(min_members=3)
             orders = node.exchange("orders", HashPartitioner(["id"], nodes))
 
-    Entering the block binds, joins and publishes the address. Exiting flushes pending data and
-    leaves the cluster. If another process takes over the node id, the block is cancelled and raises
-    :class:`~laminar.errors.NodeIdTakenError`.
+    Entering the block binds, joins and publishes the address. Exiting lets running reads finish,
+    flushes pending data and leaves the cluster. If another process takes over the node id, the
+    block is cancelled and raises :class:`~laminar.errors.NodeIdTakenError`.
     """
 
     def __init__(
@@ -152,6 +153,7 @@ class Node(DataPlane):
             tasks.start_soon(self._links.run, self.local_addr)  # it probes with real sockets
         self.receiver.acceptor.status = partial(self._status, logger)
         tasks.start_soon(self._keys.follow, self.kv)
+        tasks.start_soon(follow_dead, self.kv, self._require(self._retained).fetcher.declare_dead)
         if self._agent is not None:
             from laminar.node.doctor.callback import serve_callbacks
 

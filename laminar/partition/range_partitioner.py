@@ -205,7 +205,7 @@ def _first_rows(places: npt.NDArray[np.int64], nodes: int) -> list[int]:
     return sorted(firsts)
 
 
-def _concatenated(bound: Any, column: Any) -> pa.Array[Any]:
+def _concatenated(bound: Any, column: Any) -> Any:
     """Either may have the null type."""
     kind = column.type if pat.is_null(bound.type) else bound.type
     return pa.concat_arrays([bound.cast(kind), column.cast(kind)])
@@ -277,7 +277,7 @@ def _comparable(column: Any, name: str) -> Any:
     while isinstance(column.type, pa.BaseExtensionType):
         column = column.storage
     if pat.is_dictionary(column.type):
-        return _comparable(column.dictionary_decode(), name)
+        return _comparable(column.dictionary, name).take(column.indices)
     if pat.is_run_end_encoded(column.type):
         ends = column.run_ends.to_numpy()
         runs = np.searchsorted(ends, np.arange(len(column)) + column.offset, side="right")
@@ -290,6 +290,11 @@ def _comparable_type(kind: Any, name: str) -> pa.DataType:
 
     Raises :class:`UnsupportedKeyError` for types whose values have no order.
     """
+    if getattr(kind, "ordered", False):
+        raise UnsupportedKeyError(
+            f"key column {name!r} has ordered categories, which some engines sort by value and "
+            "others by position: cast it to its values, or use its codes"
+        )
     kind = value_type(kind)
     if pat.is_string(kind) or pat.is_large_string(kind) or pat.is_string_view(kind):
         return pa.large_string()

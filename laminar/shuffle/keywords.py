@@ -26,6 +26,7 @@ _DEFAULTS: Final = WriteOptions._field_defaults | {"broadcast": False}
 class _MemoryKeywords(TypedDict, total=False):
     memory_limit: int | str | BufferPool
     spill_dir: SpillFolders
+    compress_spills: bool
 
 
 class PartitionKeywords(_MemoryKeywords, total=False):
@@ -36,6 +37,7 @@ class PartitionKeywords(_MemoryKeywords, total=False):
     boundaries: pa.RecordBatch | pa.Table | None
     nulls: Nulls
     hash: HashName
+    spread: bool
     schema: pa.Schema | None
 
 
@@ -50,6 +52,7 @@ class RowKeywords(PartitionKeywords, total=False):
     """The options of ``write_shuffle`` without a node."""
 
     partition: Placing | None
+    task: str | int | None
 
 
 class OutputKeywords(_MemoryKeywords, total=False):

@@ -87,6 +87,7 @@ class Kind:
     FETCH: Final = 33
     DROP: Final = 34
     BLOCKS: Final = 35
+    LEASE: Final = 36
 
 
 KIND_NAMES: Final = {value: name for name, value in vars(Kind).items() if name.isupper()}

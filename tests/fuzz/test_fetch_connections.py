@@ -16,7 +16,8 @@ from laminar.shuffle.fetch.holders import INVALID_RESPONSES_MAX
 from laminar.shuffle.fetch.messages import PIECES_MAX, Answer, Request, decode_answer, encode
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.handle import ShuffleOutput
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.retained.write_hints import WriteHints
@@ -118,6 +119,7 @@ REQUESTS = {
     "no MessagePack": (encode_frame(Kind.FETCH, b"\xc1" * 8), "fetch"),
     "no body": (encode_frame(Kind.DROP), "fetch"),
     "a name that is not UTF-8": (encode_frame(Kind.DROP, encode([[], b"\xff"])), "fetch"),
+    "a lease of nobody": (encode_frame(Kind.LEASE, encode([0, True])), "fetch"),
     "a path": (fetch_frame([["file", [], 0, 1]]), "fetch"),
     "all partitions": (fetch_frame([[bytes(16), [[0, 2**63]], 0, 1]]), "fetch"),
     "too many pieces": (fetch_frame([[bytes(16), [], 0, 0]] * (PIECES_MAX + 1)), "fetch"),

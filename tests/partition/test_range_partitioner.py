@@ -109,6 +109,7 @@ LAYOUTS = {
         for kind in (pa.string(), pa.large_string(), pa.string_view())
     },
     "dictionary": pa.array(TEXTS).dictionary_encode(),
+    "dictionary of views": pa.array(TEXTS, pa.string_view()).dictionary_encode(),
     "runs": pa.RunEndEncodedArray.from_arrays(pa.array([1, 2, 3, 4, 5], pa.int32()), TEXTS),
     "runs of dictionary": pa.RunEndEncodedArray.from_arrays(
         pa.array([1, 2, 3, 4, 5], pa.int32()), pa.array(TEXTS).dictionary_encode()
@@ -209,6 +210,7 @@ def test_a_key_without_a_type_goes_where_nulls_go():
         ({"x": ["text"]}, "'x' is large_string, but its boundaries are int64"),
         ({"x": [[1]]}, "have no order"),
         ({"x": [{"a": 1}]}, "have no order"),
+        ({"x": pa.array([1], pa.dictionary(pa.int8(), pa.int64(), True))}, "ordered categories"),
         ({"x": pa.array([(1, 2, 3)], pa.month_day_nano_interval())}, "have no order"),
     ],
 )

@@ -185,7 +185,9 @@ def test_misuse_is_refused():
         ({}, pa.array([0, None]), "1 nulls"),
         ({}, [0], "1 values, but there are more rows"),
         ({}, [0, 1, 2], "3 values, but there are 2 rows"),
-        ({"schema": pa.schema({"k": "int32"})}, 0, "column 1 differs"),
+        ({"schema": pa.schema({"k": "string"})}, 0, "column 1 differs"),
+        ({"by": "k", "spread": True}, None, "by and spread are mutually exclusive"),
+        ({"spread": True}, 0, "omit partition"),
     ]
     with member("a") as node:
         for number, (options, partition, message) in enumerate(cases):

@@ -15,7 +15,8 @@ import pytest
 
 from laminar import BroadcastPartitioner, CustomPartitioner, Data, Exchange, ShuffleConfig
 from laminar.node.settings import read_config
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from tests.arrow_memory import retained_bytes
 from tests.shuffle.star import BUDGET, simulated
 from tests.wiring import KIB, MIB

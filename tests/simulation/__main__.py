@@ -63,6 +63,7 @@ SCENARIOS = {
             "abandoned": 0.3,
             "remote_drop": 0.1,
             "unreachable": 0.02,
+            "fail_over": 0.03,
         },
     ),
 }

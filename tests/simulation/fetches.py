@@ -28,7 +28,8 @@ from laminar.errors import (
 from laminar.partition.keyless_partitioners import BroadcastPartitioner
 from laminar.shuffle.fetch import pool
 from laminar.shuffle.network_memory import NetworkMemory
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import Outcome
@@ -114,6 +115,7 @@ class World:
     def __init__(self, plan: Plan, simulation) -> None:
         self.plan, self.network, self.rng = plan, simulation.network, simulation.rng
         self.cluster = Cluster(simulation, plan.configs)
+        self.variants = random.Random(f"variants {plan.seed}")
         self.model = []
         """For each task: its rows, and the handles of its output and of its copies."""
         self.lost = set()
@@ -230,7 +232,7 @@ class World:
     async def work(self, name: str) -> None:
         for _ in range(3):
             await anyio.sleep(self.rng.random() * self.rng.choice((0.3, 0.3, self.plan.duration_s)))
-            await self.rng.choices((self.read, self.copy, self.drop, self.merge), (12, 2, 1, 2))[0](
+            await self.rng.choices((self.read, self.copy, self.drop, self.merge), (12, 4, 1, 2))[0](
                 name
             )
 
@@ -314,7 +316,15 @@ class World:
             for row in rows
             if row["partition"] == at
         ]
-        reader, found = self.services[name].read(ReadOptions.of(list(chosen), wanted)), []
+        groups, part = [[output] for output in chosen], None
+        if self.variants.random() < 0.6:
+            groups = [[it, *(copy for copy in self.copies_of(it) if copy != it)] for it in chosen]
+        if self.variants.random() < 0.2:
+            part = self.variants.randrange(3), 3
+            expected = expected[len(expected) * part[0] // 3 : len(expected) * (part[0] + 1) // 3]
+        outputs = [output for group in groups for output in group]
+        options = ReadOptions.of(outputs, wanted, None, None, part)
+        reader, found = self.services[name].read(options), []
         self.network.fired.update(["read_ahead"] * any(part.answer for part in reader._read.parts))
         try:
             with anyio.move_on_after(rng.random() / 5 if rng.random() < 0.2 else inf) as scope:
@@ -325,8 +335,15 @@ class World:
                 if rng.random() < 0.5:
                     await reader.aclose()
         except RemoteError as error:
-            self.check_error(name, chosen, error, began_s)
+            self.check_error(name, outputs, error, began_s)
+            named = set(getattr(error, "outputs", ()))
+            is_whole = all(named.isdisjoint(group) or named >= set(group) for group in groups)
+            require(is_whole, "reporting", f"{name}: a lost output has a copy: {error!r}")
+        self.network.fired.update(["fail_over"] * (reader._read.sources != list(chosen)))
         require(found == expected[: len(found)], "order", f"{name}: other rows than were written")
+
+    def copies_of(self, output):
+        return next(handles for _, handles in self.model if output in handles)
 
     async def drain(self, reader, found) -> None:
         """Read to the end, with pauses and with calls that are cancelled."""

@@ -19,6 +19,7 @@ from laminar.shuffle.outbound.channel import OutboundChannel
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained.fetch import Fetch
 from laminar.shuffle.retained.fetcher import Fetcher
+from laminar.shuffle.retained.read import Read
 from laminar.shuffle.retained.server import BlockServer
 from tests.simulation import abandoned, budgets, disagreements, fetches, outages, restarts, roles
 from tests.simulation.ledger import Violation
@@ -222,6 +223,11 @@ BUGS = {
         fetches.run_seed,
         (Fetcher.take, "if parts := read.parts:", "if (parts := read.parts) and read.later_parts:"),
         {"loss", "reporting"},
+    ),
+    "a read begins again in a copy": (
+        fetches.run_seed,
+        (Read.add_batches, "self._decoded_rows += sum(map(len, batches))", "pass"),
+        {"order"},
     ),
     "an idle connection stays open": (
         fetches.run_seed,

@@ -9,7 +9,7 @@ from laminar import KeyedState
 from laminar.arrow.compaction import to_ipc_stream
 
 LAYOUTS = {
-    "string": lambda texts: pa.array(texts),
+    "string": pa.array,
     "large_binary": lambda texts: pa.array(texts, pa.large_binary()),
     "string_view": lambda texts: pa.array(texts, pa.string_view()),
     "dictionary": lambda texts: pa.array(texts).dictionary_encode(),

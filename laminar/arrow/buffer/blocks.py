@@ -199,9 +199,11 @@ class Run:
         shares: Numbers = np.ceil(np.diff(np.interp(self.index.starts, self._starts, ends)))
         return shares.astype(np.int64)
 
-    def shared_header_bytes(self) -> int:
-        """The size of the headers that several blocks use."""
-        return self.size_bytes - int(self._charged_bytes().sum())
+    def shared_headers(self) -> set[tuple[int, int]]:
+        """The checksum and the size of each header that several blocks use."""
+        headers = np.frombuffer(self._table[1], np.int64)[_NUMBERS - 1 :: _NUMBERS]
+        (shared,) = (np.bincount(headers)[1:] > 1).nonzero()
+        return {self._block(number).content for number in shared.tolist()}
 
     def shared_block_bytes(self) -> int:
         """The size of the largest block that has several partitions; 0 if there is none."""

@@ -92,8 +92,8 @@ class SortedRun(Run):
     def partition_bytes(self) -> Numbers:
         return self._partition_bytes.astype(np.int64)
 
-    def shared_header_bytes(self) -> int:
-        return 0
+    def shared_headers(self) -> set[tuple[int, int]]:
+        return set()
 
     def shared_block_bytes(self) -> int:
         return 0

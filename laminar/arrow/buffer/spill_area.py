@@ -52,6 +52,8 @@ class SpilledBlocks:
     size_bytes: int = 0
     headers: dict[tuple[int, int], Block] = field(default_factory=dict)
     """The large headers by their content, which later runs refer to instead of storing a copy."""
+    saves_space: bool = False
+    """Whether its blocks are compressed even on a disk that is fast and has room."""
 
 
 class SpillArea:
@@ -130,7 +132,10 @@ class SpillArea:
                         plain_bytes = self._uncompressed_room(file)
                     plain_bytes -= data.size
                     compressed = self.compression.compress(
-                        [data], data.size, schema, saves_space=plain_bytes < 0
+                        [data],
+                        data.size,
+                        schema,
+                        saves_space=spilled.saves_space or plain_bytes < 0,
                     )
                     content = b"".join(compressed.buffers) if compressed else data
                     with self.compression.writing(len(content)):

@@ -48,8 +48,9 @@ from laminar.batch.worker.calls import Call, FinishedCalls, format_user_stack, i
 from laminar.batch.worker.heavy_hitters import HeavyHitters
 from laminar.errors import ClosedError, ConfigError, OutputLostError, PeerUnreachableError
 from laminar.shuffle.retained.handle import ALL_ROWS, Layout, Partitions, ShuffleOutput
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.output import Output as PartitionedOutput
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.write_hints import WriteHints
 from laminar.shuffle.retained.writing import writing_blocking

@@ -47,7 +47,7 @@ class MergeWork:
             self.ranging.partitions_of(band),
         )
         # Equal inputs give equal rows, so the digest of the inputs also identifies the output.
-        return Output(handle.rows, handle.size_bytes, handle, inputs.digest)
+        return Output(handle.rows, handle._rows_bytes, handle, inputs.digest)
 
     def _read_steps(
         self, attempt: Attempt, sources: Sequence[ShuffleOutput], concatenator: Concatenator

@@ -11,7 +11,14 @@ import pyarrow.compute as pc
 from laminar.io.conversion.exact import exactly, may_fit
 from laminar.io.dialects.logical_types import is_variant
 from laminar.io.dialects.variant import unshred
-from laminar.io.nested import Field, children, is_list, logical_children, map_child_arrays
+from laminar.io.nested import (
+    Field,
+    children,
+    decoded_array,
+    is_list,
+    logical_children,
+    map_child_arrays,
+)
 from laminar.partition.gather import bitmap_of, valid_rows
 
 # Queries convert every text column, and a wide table's are so short that the overhead counts.
@@ -74,7 +81,7 @@ def _convert(array: Any, kind: Any) -> Any:
     if pa.types.is_null(array.type):
         return pa.nulls(len(array), kind)
     if pa.types.is_dictionary(array.type) and not pa.types.is_dictionary(kind):
-        array = array.dictionary_decode()  # Arrow casts dictionaries to some types only
+        array = decoded_array(array)  # Arrow casts dictionaries to some types only
     if pa.types.is_dictionary(kind) and not pa.types.is_dictionary(array.type):
         array = array.cast(kind.value_type).dictionary_encode()
     if is_variant(kind) and "typed_value" in children(array.type).keys() - children(kind).keys():

@@ -88,7 +88,7 @@ def write_shuffle_output(
     digest = Digest(schema)
     handle = attempt.write(digest.observe(batches), emission.hints, schema=schema, **partitioning)
     value = observer.values or sampler.value
-    return Output(handle.rows, handle.size_bytes, handle, digest.value, value=value)
+    return Output(handle.rows, handle._rows_bytes, handle, digest.value, value=value)
 
 
 def write_result(

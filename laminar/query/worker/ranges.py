@@ -22,6 +22,7 @@ import pyarrow.types as pat
 from laminar.arrow.codec import copied
 from laminar.arrow.compaction import to_ipc_stream
 from laminar.arrow.unifying import concat
+from laminar.io.nested import decoded_array
 from laminar.partition.gather import array_of, gather_rows
 from laminar.partition.range_partitioner import (
     NullOrder,
@@ -153,7 +154,7 @@ def _partitioner_order(order: Sequence[SortKey]) -> tuple[dict[str, Order], Null
 
 def _comparable_keys(batch: pa.RecordBatch, order: Sequence[SortKey]) -> pa.RecordBatch:
     """Compute the columns that :func:`_partitioner_order` names."""
-    columns = [batch.column(key.position) for key in order]
+    columns = [decoded_array(batch.column(key.position)) for key in order]
     keys = [total_order(column) if pat.is_floating(column.type) else column for column in columns]
     return pa.RecordBatch.from_arrays(keys, [str(number) for number in range(len(order))])
 

@@ -9,5 +9,6 @@ them. The modules::
     pool          the connections to each holder, and their limits
     membership    what the cluster knows about a holder
     holders       completes a call on the event loop, or decides that its holder is lost
+    leases        asks holders to wait for running reads before they close
     thread_calls  completes the usual call in the caller's own thread
 """

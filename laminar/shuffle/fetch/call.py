@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.errors import ProtocolError
 from laminar.model import NodeId
-from laminar.shuffle.fetch.messages import Answer, Drop, encode
+from laminar.shuffle.fetch.messages import Answer, Drop, Lease, encode
 from laminar.wire.frames import Kind, encode_frame
 
 FRAME_BYTES_MAX: Final = 64 << 20
@@ -32,16 +32,19 @@ class Holder(NamedTuple):
 
 
 class Call:
-    """A ``drop`` for ``holder``, whose handles have this ``incarnation``.
+    """A ``message`` for ``holder``, whose handles have this ``incarnation``.
 
     A subclass fetches rows instead.
     """
 
     rows = 0
     """The rows that have arrived."""
+    is_urgent = True
+    """Whether somebody waits for the response."""
 
-    def __init__(self, holder: Holder, incarnation: int, drop: Drop) -> None:
-        self.holder, self.incarnation, self._drop = holder, incarnation, drop
+    def __init__(self, holder: Holder, incarnation: int, message: Drop | Lease) -> None:
+        self.holder, self.incarnation, self._message = holder, incarnation, message
+        self.is_urgent = isinstance(message, Drop)
 
     def is_wanted(self) -> bool:
         """Return whether anybody still needs the response."""
@@ -49,7 +52,8 @@ class Call:
 
     def request(self) -> bytes:
         """Encode the frame that starts an attempt."""
-        return encode_frame(Kind.DROP, encode(self._drop))
+        kind = Kind.DROP if isinstance(self._message, Drop) else Kind.LEASE
+        return encode_frame(kind, encode(self._message))
 
     def stored_bytes(self) -> int:
         """Return the size of the outputs that the response is about."""

@@ -109,6 +109,8 @@ class Holders:
         self.pools = Pools()
         self.tick_s = config.keepalive_interval_s / 4
         self._config, self._dialler, self._published, self._rng = config, dialler, published, rng
+        self.on_doubt: Callable[..., None] = lambda _, *, is_doubtful: None
+        """Told of a holder that has failed an attempt or is stalled, and of one that answers."""
         self._running: dict[_Running, None] = {}
 
     async def run(self, call: Call, connection: Connection | None = None) -> None:
@@ -160,6 +162,7 @@ class Holders:
                 running.connection = None
                 pool.release(connection)
                 self.membership.reached(call.holder.node)
+                self.on_doubt(call.holder, is_doubtful=False)
                 return
 
     async def _connect(self, running: _Running) -> Connection:
@@ -167,7 +170,8 @@ class Holders:
         running.dials = 0
         while True:
             try:
-                return await self.pools.connection(running.pool, partial(self._dial, running))
+                dial, is_urgent = partial(self._dial, running), running.call.is_urgent
+                return await self.pools.connection(running.pool, dial, is_urgent=is_urgent)
             except RemoteError as error:
                 running.dials += 1
                 if running.dials >= running.addresses:
@@ -203,6 +207,7 @@ class Holders:
         return running.budget
 
     async def _back_off(self, running: _Running, cause: Exception, *, has_answered: bool) -> None:
+        self.on_doubt(running.call.holder, is_doubtful=True)
         budget, config = self._budget(running), self._config
         limits = config.backoff_initial_s, config.backoff_max_s
         pause_s = budget.within(backoff_s(running.failures, *limits, self._rng))
@@ -302,6 +307,7 @@ class Holders:
         elif connection is not None and is_dead(connection.stream, running.keepalive):
             connection.stream.close()  # the call then dials again
         if silent_s < config.stall_warning_s <= running.silent_s:
+            self.on_doubt(call.holder, is_doubtful=True)
             _log.warning(
                 "a read has waited %g s for %s: that node or its disk is stalled, or unreachable",
                 config.stall_warning_s,

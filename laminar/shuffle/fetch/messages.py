@@ -1,7 +1,7 @@
 """The wire format of fetch requests and responses. Pure.
 
-A reader sends one FETCH or DROP frame, whose body is MessagePack. The holder answers with BLOCKS
-frames, of which the last says so. Their bodies follow the blocks that they describe::
+A reader sends one FETCH, DROP or LEASE frame, whose body is MessagePack. The holder answers with
+BLOCKS frames, of which the last says so. Their bodies follow the blocks that they describe::
 
     frame header | blocks, each padded to 8 bytes: `sequence` bytes | Answer: `length` bytes
 
@@ -67,6 +67,14 @@ class Drop(Struct, frozen=True, array_like=True):
         self.shuffle.decode(errors="surrogatepass")  # the decoder refuses an invalid name
 
 
+class Lease(Struct, frozen=True, array_like=True):
+    """The body of a LEASE frame. The response has no rows."""
+
+    reader: Positive
+    """A random number that is the same on all connections of the reader."""
+    is_reading: bool
+
+
 class Answer(Struct, frozen=True, array_like=True):
     """The body of a BLOCKS frame."""
 
@@ -100,6 +108,7 @@ def _decoder(kind: type[T]) -> Callable[[SendBuffer], T]:
 
 
 decode_drop: Final = _decoder(Drop)
+decode_lease: Final = _decoder(Lease)
 decode_answer: Final = _decoder(Answer)
 _decode_request: Final = _decoder(Request)
 

@@ -65,14 +65,19 @@ class Pools:
         self.by_holder: dict[Holder, Pool] = {}
         self._extra_count = 0
 
-    async def connection(self, pool: Pool, dial: Callable[[], Awaitable[Connection]]) -> Connection:
-        """Claim an idle connection, or ``dial`` if the limits allow it, or else wait for either."""
+    async def connection(
+        self, pool: Pool, dial: Callable[[], Awaitable[Connection]], *, is_urgent: bool
+    ) -> Connection:
+        """Claim an idle connection, or ``dial`` if the limits allow it, or else wait for either.
+
+        A second connection is dialled only for a call that ``is_urgent``.
+        """
         while True:
             pool.waiting.append(event := anyio.Event())  # first: any thread may release one
             try:
                 if (connection := pool.take()) is not None:
                     return connection
-                has_room = self._extra_count < EXTRA_CONNECTIONS_MAX
+                has_room = is_urgent and self._extra_count < EXTRA_CONNECTIONS_MAX
                 if not pool.count or (has_room and pool.count < CONNECTIONS_PER_HOLDER_MAX):
                     break
                 await event.wait()

@@ -7,11 +7,13 @@ are immutable and keep little other memory alive. Thread-safe.
 from __future__ import annotations
 
 import sys
+import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from threading import Lock
 from typing import Final, TypeAlias, cast
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.segments import Numbers
@@ -26,11 +28,11 @@ from laminar.arrow.codec import (
 )
 from laminar.arrow.collector import Collector, wanted_step_bytes
 from laminar.arrow.concatenation import Concatenator
-from laminar.arrow.fixed_schema import FixedSchema
 from laminar.arrow.pandas_index import without_undeclared_index
 from laminar.errors import ConfigError
 from laminar.partition.numbered_partitioner import PartitionNumbers, checked_numbers
 from laminar.shuffle.partitioned.routing import Routing
+from laminar.shuffle.schemas import TargetSchema
 
 Rows: TypeAlias = ArrowData | Iterable[ArrowData]
 Placing: TypeAlias = PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumbers]
@@ -46,7 +48,8 @@ class BoundedInput:
     """The input of the shuffle ``name`` on one node. ``schema`` defaults to that of the rows.
 
     A step has ``partition_bytes`` for each partition, if memory allows. ``are_immutable`` promises
-    that the caller never changes the memory of a batch.
+    that the caller never changes the memory of a batch. Rows that are spread begin at a partition
+    that follows from ``writer``, so that a retry repeats it and small inputs do not share it.
     """
 
     def __init__(
@@ -59,12 +62,14 @@ class BoundedInput:
         *,
         partition_bytes: int = 0,
         are_immutable: bool = False,
+        writer: str | int | None = None,
     ) -> None:
         self.steps: deque[list[pa.RecordBatch]] = deque()
         """Complete steps, oldest first; see :meth:`take`."""
         self._name, self._routing = name, routing
         self._declared = schema
-        self._schema = None if schema is None else FixedSchema(schema)
+        self._schema = None if schema is None else TargetSchema(schema, is_declared=True)
+        self._next_spread = zlib.crc32(ascii(writer).encode()) if routing.spreads else 0
         self._dictionary_bytes_max = dictionary_bytes_max
         self._partition_bytes, self._are_immutable = partition_bytes, are_immutable
         self._lock = Lock()
@@ -86,7 +91,7 @@ class BoundedInput:
         rows = 0
         for batches, foreign in _pieces(data, self._declared):
             borrowed, size, begins = [], 0, False
-            for batch in batches:
+            for batch in self._converted(batches):
                 start, rows = rows, rows + batch.num_rows
                 if callable(partition):
                     tagged = self._tagged(batch, self._numbers_of(batch, partition), 0)
@@ -139,10 +144,18 @@ class BoundedInput:
             raise _count_error(numbers, f"{len(batch):,}")
         return numbers
 
+    def _converted(self, batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """This precedes the partitioning, so that equal keys meet in whatever types they came."""
+        for batch in batches:
+            with self._lock:
+                self._schema = self._schema or TargetSchema(batch.schema, is_declared=False)
+            yield from self._schema.convert(batch)
+
     def _tagged(self, batch: pa.RecordBatch, numbers: Numbers | None, at: int) -> pa.RecordBatch:
-        with self._lock:
-            self._schema = self._schema or FixedSchema(batch.schema)
-        self._schema.check(batch.schema)
+        if self._routing.spreads:
+            with self._lock:
+                first, self._next_spread = self._next_spread, self._next_spread + len(batch)
+            numbers, at = np.arange(first, first + len(batch)) % self._routing.count, 0
         if numbers is not None and numbers.ndim:
             if at + batch.num_rows > len(numbers):
                 raise _count_error(numbers, "more")

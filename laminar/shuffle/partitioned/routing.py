@@ -44,6 +44,7 @@ class Routing:
         hash: HashName,  # noqa: A002
         boundaries: pa.RecordBatch | pa.Table | None,
         nulls: Nulls,
+        spread: bool,
         broadcast: bool,
         gather: str | None,
     ) -> None:
@@ -52,17 +53,18 @@ class Routing:
             raise ConfigError(f"nodes must include this node, {node}; got {', '.join(ids)}")
         if gather is not None and gather not in ids:
             raise ConfigError(f"gather must be one of the nodes, {', '.join(ids)}; got {gather!r}")
-        _check_combination(by, hash, boundaries, broadcast, gather)
+        _check_combination(by, hash, boundaries, spread, broadcast, gather)
         fixed = 1 if broadcast else None if boundaries is None else len(boundaries) + 1
         self.count = count = _count(partitions, fixed, len(ids) if gather else DEFAULT_PARTITIONS)
-        self.takes_numbers = by is None and not broadcast
+        self.spreads = spread
+        self.takes_numbers = by is None and not (broadcast or spread)
         self._default = 0 if broadcast else ids.index(node) if gather else None
         self._columns: list[Column] = [by] if isinstance(by, str | int) else list(by or ())
         self._ranges: RangePartitioner | None = None
 
         self.local = range(ids.index(node), count, len(ids))
         placement = np.arange(count) % len(ids)
-        description = {"kind": "given partitions", "partitions": str(count)}
+        description = {"kind": "spread" if spread else "given partitions", "partitions": str(count)}
         if broadcast:
             self.local, description = range(1), {"kind": "broadcast"}
         elif gather is not None:
@@ -129,9 +131,19 @@ class Routing:
 
 
 def _check_combination(
-    by: Key | None, function: str, boundaries: object, broadcast: bool, gather: str | None
+    by: Key | None,
+    function: str,
+    boundaries: object,
+    spread: bool,
+    broadcast: bool,
+    gather: str | None,
 ) -> None:
-    options = {"by": by is not None, "broadcast": broadcast, "gather": gather is not None}
+    options = {
+        "by": by is not None,
+        "spread": spread,
+        "broadcast": broadcast,
+        "gather": gather is not None,
+    }
     if len(given := [name for name, is_set in options.items() if is_set]) > 1:
         raise ConfigError(f"{' and '.join(given)} are mutually exclusive")
     if boundaries is not None and by is None:

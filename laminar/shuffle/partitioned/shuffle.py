@@ -18,10 +18,8 @@ import anyio
 import pyarrow as pa
 from anyio.lowlevel import checkpoint
 
-from laminar.arrow.buffer.partition_buffer import BufferPool, PartitionBuffer, check_no_spill_dir
+from laminar.arrow.buffer.partition_buffer import BufferPool, check_no_spill_dir
 from laminar.arrow.codec import empty_batch, has_dictionaries, size_of
-from laminar.arrow.concatenation import Concatenator
-from laminar.arrow.fixed_schema import without_row_labels
 from laminar.config.sizes import parse_size
 from laminar.errors import (
     NAMED_MAX,
@@ -42,6 +40,7 @@ from laminar.shuffle.failure_class import classified
 from laminar.shuffle.keywords import PartitionKeywords
 from laminar.shuffle.offload import advance, clean_up, in_thread, offload
 from laminar.shuffle.partitioned.bounded_input import BoundedInput, Rows
+from laminar.shuffle.partitioned.received_rows import ReceivedRows
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
@@ -92,8 +91,9 @@ class PartitionedShuffle(AsyncOnly):
         self._exchange._output.fails_with_peers = True
         self.name = self._exchange.name
         dictionary_bytes_max = self._exchange._sender.config.max_frame_bytes // 4
+        limit_bytes = self.pool.memory_limit_bytes
         self._input = BoundedInput(
-            self.name, routing, schema, self.pool.memory_limit_bytes, dictionary_bytes_max
+            self.name, routing, schema, limit_bytes, dictionary_bytes_max, writer=node
         )
         self._split: deque[tuple[pa.RecordBatch, Parts]] = deque()
         self._splitting = Lock()
@@ -101,7 +101,7 @@ class PartitionedShuffle(AsyncOnly):
         self._finishing = anyio.Lock(fast_acquire=True)
         self._stall_s = stall_warning_s
         self._unfinished = set(routing.nodes)
-        self._buffer: PartitionBuffer | None = None
+        self._rows = ReceivedRows(self.pool, routing, compress_spills=options.compress_spills)
         self._failure: BaseException | None = None
         self._open = self._schema_sent = self._ended = self._finished = False
         self._received = anyio.Event()
@@ -132,7 +132,7 @@ class PartitionedShuffle(AsyncOnly):
         """Send any Arrow data, or an iterable of it. Streams are read in a worker thread.
 
         In a shuffle without a key, ``partition`` is that of all these rows, or has one per row.
-        All nodes insert the same schema. Raises as :meth:`finish` does, and what ``data`` raises.
+        Raises as :meth:`finish` does, and what ``data`` raises.
         """
         steps = self._collect(data, partition)
         in_memory = isinstance(data, pa.RecordBatch | pa.Table)
@@ -229,9 +229,9 @@ class PartitionedShuffle(AsyncOnly):
 
     def __iter__(self) -> Iterator[tuple[int, pa.RecordBatchReader]]:
         """Each local partition with its reader, ascending. Empty ones have the schema."""
-        buffer = self._result()
+        rows = self._result()
         # Unlike a generator, a map can be shared by threads.
-        return map(lambda partition: (partition, buffer.reader(partition)), self.partitions)  # noqa: C417
+        return map(lambda partition: (partition, rows.reader(partition)), self.partitions)  # noqa: C417
 
     def zip(self, *others: PartitionedShuffle) -> Iterator[tuple[int, list[pa.RecordBatchReader]]]:
         """Each local partition with one reader per shuffle, as a join needs them.
@@ -241,7 +241,7 @@ class PartitionedShuffle(AsyncOnly):
         inputs = (self, *others)
         agreement = Agreement(self.name, self.name, self._routing.partitioner, sends=False)
         for shuffle in inputs:
-            for fingerprint in shuffle._routing.fingerprints(shuffle._result().schema):
+            for fingerprint in shuffle._routing.fingerprints(shuffle._result().target.schema):
                 agreement.check(shuffle.name, fingerprint)
 
         def readers(partition: int) -> tuple[int, list[pa.RecordBatchReader]]:
@@ -252,28 +252,28 @@ class PartitionedShuffle(AsyncOnly):
     @property
     def partition_rows(self) -> dict[int, int]:
         """The rows of each local partition that has any, after :meth:`finish`."""
-        return dict(sorted(self._result().rows.items()))
+        return self._result().totals("rows")
 
     @property
     def partition_bytes(self) -> dict[int, int]:
         """The estimated size in memory of each of this node's partitions, spilled or not."""
-        return dict(sorted(self._result().size_bytes.items()))
+        return self._result().totals("size_bytes")
 
     @property
     def spilled_bytes(self) -> int:
         """Bytes that this node has written to disk."""
-        return 0 if self._buffer is None else self._buffer.spilled_bytes
+        return sum(buffer.spilled_bytes for buffer in self._rows.buffers)
 
-    def _result(self) -> PartitionBuffer:
+    def _result(self) -> ReceivedRows:
         self._check_open()
         if not self._finished:
             raise ConfigError(f"shuffle {self.name!r} is incomplete: call finish() before reading")
-        if self._buffer is None:
+        if not self._rows.buffers:
             raise SchemaError(
                 f"shuffle {self.name!r} has no schema because no node inserted anything; "
                 "pass schema= to node.shuffle, or insert schema.empty_table()"
             )
-        return self._buffer
+        return self._rows
 
     # -- receiving -------------------------------------------------------------------------
 
@@ -285,9 +285,9 @@ class PartitionedShuffle(AsyncOnly):
                 batches = self._available(event)
                 received += batches
                 size += sum(batch.get_total_buffer_size() for batch in batches)
-                is_first = self._buffer is None
+                is_first = not self._rows.buffers
                 if received and (size >= STEP_BYTES or not self._unfinished or is_first):
-                    await in_thread(partial(self._store, received), self._thread)
+                    await in_thread(partial(self._rows.add, received), self._thread)
                     received, size = [], 0
         except Exception as error:  # noqa: BLE001 - raised by insert() and finish()
             self._fail(error)
@@ -309,21 +309,6 @@ class PartitionedShuffle(AsyncOnly):
             enough = size >= STEP_BYTES or self._exchange._inbox.needs_prefetch()
             event = None if enough else self._exchange.next_here()
         return batches
-
-    def _store(self, batches: list[pa.RecordBatch]) -> None:
-        if self._buffer is None:
-            self._frames = Concatenator(batches[0].schema)
-            schema = self._routing.row_schema(batches[0].schema)
-            self._buffer = self.pool.buffer(without_row_labels(schema))
-        # With many senders the frames are small, and hashing each would cost more than its rows.
-        if sum(map(size_of, batches)) < 8 * self._frames.grain_bytes * len(batches):
-            for batch in batches:
-                self._buffer._fixed.check(self._routing.row_schema(batch.schema))
-            batches = self._frames.join(list(filter(len, batches)))
-        for batch in batches:
-            # A local part is a slice, which would keep the other nodes' rows in memory.
-            pins = batch.get_total_buffer_size() > size_of(batch)
-            self._buffer._add_rows(*self._routing.incoming(batch), borrowed=pins)
 
     # -- failure ---------------------------------------------------------------------------
 
@@ -358,5 +343,5 @@ class PartitionedShuffle(AsyncOnly):
     async def _free(self) -> None:
         self._input.discard()
         self._split.clear()
-        if self._buffer is not None:  # in a thread: the pool may be busy spilling
-            await clean_up(self._buffer.close, self._thread)
+        if self._rows.buffers:  # in a thread: the pool may be busy spilling
+            await clean_up(self._rows.close, self._thread)

@@ -14,8 +14,8 @@ the tasks that read, which fetch their partitions from the holders::
                                                                 decoder: checks and decodes
 
 Handles are the only metadata. A failed attempt returns no handle, and the engine passes on one
-handle if two attempts succeed. So the nodes need no coordination, and a holder keeps no state for
-a reader.
+handle if two attempts succeed. So the nodes need no coordination, and a read needs no state on
+a holder.
 
 A read fails only if a holder is gone or lacks the blocks, and its error names the outputs to
 recompute. The row counts in the handles prove that a read is complete.
@@ -24,8 +24,8 @@ recompute. The row counts in the handles prove that a read is complete.
 The modules::
 
     service     the entry point: write, copy, merge, drop and read
-    options     the arguments of a write and of a read
-    handle      ``ShuffleOutput``, and the checks that handles can be read together
+    options     the arguments of a write
+    handle      ``ShuffleOutput``
     origins     the set of written outputs behind a merged handle
     drops       frees outputs on other nodes
 
@@ -38,9 +38,11 @@ The modules::
     server      holder: answers fetch requests
     response    holder: encodes the frames of a response
 
+    read_options  reader: the arguments of a read, and the checks of its handles
     parts       reader: splits a read into parts, and groups parts into requests
     read        reader: the state of one read
     read_ahead  reader: requests the small partitions that will be read next
+    broadcasts  reader: the rows that several tasks share
     fetch       reader: the call that fetches parts from a holder
     fetcher     reader: gets the parts of all reads from their sources
     decoder     reader: decodes blocks into record batches

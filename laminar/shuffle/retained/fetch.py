@@ -30,7 +30,7 @@ class Fetch(Call):
         self.size_bytes = self._rows_max = self._bytes_max = self._repeats = 0
         """The size of the blocks that have arrived, before compression."""
         self._parts, self._decoder = parts, decoder
-        self._blocks = decoder.for_blocks_of(first)
+        self._blocks, self._concatenator = decoder.for_blocks_of(first)
         self._pieces: list[Piece] = []
         for part in parts:
             self._pieces += part.pieces
@@ -65,7 +65,7 @@ class Fetch(Call):
             raise ProtocolError("fetch", f"a response with {rows:,} of {self._rows_max:,} rows")
         if answer.lost and answer.lost.keys() - {piece[0] for piece in self._pieces}:
             raise ProtocolError("fetch", "the loss of an output that was not requested")
-        batches = self._blocks.decode_slices(slices, self._decoder.concatenator)
+        batches = self._blocks.decode_slices(slices, self._concatenator)
         # Measuring a batch costs as much as decoding it. Each slice has one, unless all share one.
         widths = [block.size_bytes / block.rows for block, _, _, _ in slices]
         self._batches += zip(batches, widths, strict=False)

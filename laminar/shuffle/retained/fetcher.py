@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
 from itertools import groupby
@@ -32,20 +32,24 @@ from laminar.arrow.pruning import DISTINCT_BYTES_MAX
 from laminar.config import ShuffleConfig
 from laminar.errors import ClosedError, LaminarError, OutputLostError, RemoteError, StoreError
 from laminar.net.descriptors import reserve_descriptors
-from laminar.shuffle.fetch.call import Post
+from laminar.shuffle.fetch.call import Holder, Post
 from laminar.shuffle.fetch.connection import Connection
 from laminar.shuffle.fetch.holders import GONE, HolderLostError, Holders
+from laminar.shuffle.fetch.leases import Leases
+from laminar.shuffle.fetch.membership import ABSENT_NODES_MAX
 from laminar.shuffle.fetch.thread_calls import ThreadCalls
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
-from laminar.shuffle.retained.decoder import RowDecoder, Rows, undecoded
+from laminar.shuffle.retained.broadcasts import Broadcasts
+from laminar.shuffle.retained.decoder import HOLDER_OF, RowDecoder, Rows, undecoded
 from laminar.shuffle.retained.fetch import Fetch
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
-from laminar.shuffle.retained.losses import combined, output_lost_error, reasons_of
-from laminar.shuffle.retained.options import ReadOptions
+from laminar.shuffle.retained.losses import combined, output_lost_error, reasons_of, without_copied
 from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, group_into_requests
 from laminar.shuffle.retained.read import Read
 from laminar.shuffle.retained.read_ahead import ReadAhead
+from laminar.shuffle.retained.read_options import ReadOptions
+from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.store import OutputStore
 from laminar.shuffle.stored.download import DOWNLOADS_MAX, download
 from laminar.storage.cloud.retries import no_retries_once
@@ -57,6 +61,8 @@ HEADERS_KEPT_S: Final = 60.0
 LOSS_CHECK_TIMEOUT_S: Final = 0.5
 STORE_CHECK_TIMEOUT_S: Final = 10.0
 """How long a read with a lost output waits for the next answer about its other outputs."""
+
+DECLARED_DEAD: Final = "its holder was declared dead"
 
 CACHED_SCHEMAS_MAX: Final = 4
 """Inspecting a schema takes longer than a small read, and a join alternates between schemas."""
@@ -104,6 +110,13 @@ class Fetcher:
         self._reads: set[weakref.ref[Read]] = set()
         """The reads that may use memory. An abandoned one drops out."""
         self._in_threads = ThreadCalls(holders.pools, self._start, self._fetch)
+        self._leases = Leases(holders, self._leased_holders, self._start)
+        self.broadcasts = Broadcasts(config.broadcast_memory_bytes, self.reader)
+        self.dead: Losses = {}
+        """The processes that were declared dead, oldest first. A change replaces the dict."""
+        self._doubts: Losses = {}
+        """These, and the holders that have lately failed. Reads prefer other copies."""
+        holders.on_doubt = self._doubt
         self._download_threads: WeakValueDictionary[str, anyio.CapacityLimiter]
         self._download_threads = WeakValueDictionary()
         """By store, so that the outage of one does not delay the reads of another."""
@@ -126,16 +139,40 @@ class Fetcher:
             reserve_descriptors(count, f"reading from {count:,} more nodes")
         self._idle_s = 0.0
         decoder, prefetch_bytes = self._decoder_for(options.schema), self._budget_bytes // 2
-        read = Read(options.outputs, options.wanted, options.rows, decoder, prefetch_bytes, post)
-        free_bytes = self._free_bytes()
+        if options.target is not None:
+            decoder = decoder._replace(target=options.target)
+        selection = options.outputs, options.copies, options.wanted, options.rows
+        read, free_bytes = Read(*selection, decoder, prefetch_bytes, post), self._free_bytes()
         self._reads.add(weakref.ref(read, self._reads.discard))
+        if options.is_broadcast and options.outputs:
+            read.later_parts, read.has_news = None, False
+            read.add([part := Part(options.outputs, [], is_requested=True)])
+            self._spawn(post, self._share, part, options)
+            return read
+        if read.has_news:
+            read.choose_copies(self._doubts)
         try:
             if not self._take_read_ahead(read, options, free_bytes):
                 self._request(read, read.to_request(free_bytes, self._budget_bytes))
         except BaseException:
             self._read_ahead.clear()  # after an interrupt, its parts may never be requested
             raise
+        if read.later_parts is not None:
+            self._lease(read, options)
         return read
+
+    def reader(self, options: ReadOptions) -> ShuffleReader:
+        """Start a read for a task of the event loop."""
+        return ShuffleReader(self, self.open(options))
+
+    def _lease(self, read: Read, options: ReadOptions) -> None:
+        """An output with a copy needs no lease."""
+        holders: Iterable[Holder] = options.holders
+        if options.copies:
+            holders = (group[0]._holder for group in options.copies if len(group) == 1)
+        read.leased = {it for it in holders if it.node not in ("", self._store.node)}
+        if read.leased:
+            self._spawn(read.post, self._leases.take, read.leased)
 
     def _decoder_for(self, schema: pa.Schema) -> RowDecoder:
         for decoder in self._decoders.copy():  # other threads may change the cache
@@ -155,7 +192,7 @@ class Fetcher:
         if not self._read_ahead_lock.acquire(blocking=False):
             return False
         try:
-            ahead = self._read_ahead.plan(options.outputs, wanted.item(), free_bytes)
+            ahead = self._read_ahead.plan(read.sources, wanted.item(), free_bytes)
         finally:
             self._read_ahead_lock.release()
         if ahead is not None:
@@ -171,11 +208,13 @@ class Fetcher:
         ``timeout_s`` limits how long the calling thread waits for a response that it receives.
         """
         while read.failure is None and not read.lost:
-            if read.take():
+            if read.has_news:
+                read.choose_copies(self._doubts)
+            elif read.take():
                 if read.later_parts is not None:
                     self._request(read, read.to_request(self._free_bytes(), self._budget_bytes))
                 return True
-            if parts := read.parts:
+            elif parts := read.parts:
                 if not self._advance(read, parts, timeout_s):
                     if self._closed:  # close() may have missed a read that was just opening
                         read.fail(self._closed_error())
@@ -191,9 +230,9 @@ class Fetcher:
     def _advance(self, read: Read, parts: deque[Part], timeout_s: float) -> bool:
         """Work on the first of ``parts``, and return whether that was possible without waiting."""
         part, fetch = parts[0], parts[0].fetch
-        if part.answer is not None:
-            return True
-        if self._is_local(part):  # not earlier, because a spill would not free its rows
+        if part.answer is not None or part.lost:
+            return not part.lost or read.has_news
+        if part.pieces and self._is_local(part):  # not earlier: a spill would not free its rows
             self._select(part)
         elif not part.is_requested:
             self._request(read, [each for each in parts if not each.is_requested])
@@ -232,10 +271,13 @@ class Fetcher:
             part.is_requested = True
             if part.outputs[0]._index is not None:
                 self._spawn(post, self._download, part)
-            elif not self._is_local(part):
+            elif not (self._is_local(part) or (self.dead and part.lose(self.dead))):
                 remote.append(part)
         request_bytes = self._budget_bytes // (2 * PARTS_AHEAD)
-        for group in [remote] if len(remote) == 1 else group_into_requests(remote, request_bytes):
+        groups = [remote]
+        if len(remote) != 1:
+            groups = group_into_requests(remote, request_bytes, read.decoder.source_of)
+        for group in groups:
             fetch = Fetch(group, read.decoder)
             if post is None or is_shared:
                 self._spawn(post, self._fetch, fetch, None)
@@ -272,6 +314,54 @@ class Fetcher:
             fetch.fail(RemoteError(f"cannot read from {fetch.holder.node}: {error!r}"))
         else:
             self._finish(fetch)
+
+    async def _share(self, part: Part, options: ReadOptions) -> None:
+        """Resolve ``part`` with all rows of a broadcast, or else let its read fetch them itself."""
+        try:
+            rows = await self.broadcasts.rows_of(options)
+        except LaminarError as error:
+            part.fail(copy(error))
+        except Exception as error:  # noqa: BLE001 - it fails the read, and not the node
+            part.fail(RemoteError(f"cannot read {part.outputs[0]}: {error!r}"))
+        else:
+            if rows is None and isinstance(read := part.read and part.read(), Read):
+                read.later_parts = read.remaining_parts()
+                self._lease(read, options)
+            part.resolve(list(rows or ()), 0, {})
+
+    def _open_reads(self) -> list[Read]:
+        reads = (reference() for reference in self._reads.copy())
+        return [read for read in reads if read is not None and read.failure is None]
+
+    def _leased_holders(self) -> set[Holder]:
+        return {
+            holder
+            for read in self._open_reads()
+            if read.later_parts or any(part.rows for part in read.parts.copy())
+            for holder in read.leased
+        }
+
+    def _doubt(self, holder: Holder, *, is_doubtful: bool) -> None:
+        if not is_doubtful:
+            self._doubts.pop(holder, None)
+        elif holder not in self._doubts:
+            self._doubts = _latest(self._doubts | {holder: "it has failed"})
+            for read in self._open_reads():
+                if read.copies and all(part.pieces for part in read.parts.copy()):
+                    read.has_news = True
+                    read.wake()
+
+    def declare_dead(self, processes: Iterable[bytes]) -> None:
+        """Count the outputs of these processes as lost, also in the reads that wait for them."""
+        new: Losses = {token: DECLARED_DEAD for token in processes if token not in self.dead}
+        if not new:
+            return
+        self.dead, self._doubts = _latest(self.dead | new), _latest(self._doubts | new)
+        self._read_ahead.clear()
+        for read in self._open_reads():
+            for part in read.parts.copy():
+                if not self._is_local(part):
+                    part.lose(new)
 
     async def _download(self, part: Part) -> None:
         (output,) = part.outputs
@@ -315,7 +405,8 @@ class Fetcher:
     async def _find_losses(
         self, read: Read, timeout_s: float, is_ended: Callable[[], bool]
     ) -> dict[ShuffleOutput, str]:
-        check, known = _LossCheck(read.lost), reasons_of(read.outputs, read.lost)
+        check = _LossCheck(self.dead | read.lost)
+        known = reasons_of(read.outputs, check.lost)
         parts = [Part.existence_check(output) for output in read.outputs if output not in known]
         remote = []
         for part in parts:
@@ -326,7 +417,9 @@ class Fetcher:
                 self._start(self._download, part)
             else:
                 remote.append(part)
-        fetches = [Fetch(group, read.decoder) for group in group_into_requests(remote, 0)]
+        fetches = [
+            Fetch(group, read.decoder) for group in group_into_requests(remote, 0, HOLDER_OF)
+        ]
         for fetch in fetches:
             self._start(self._fetch, fetch, None)
         with anyio.move_on_after(max(timeout_s, LOSS_CHECK_TIMEOUT_S)):
@@ -345,7 +438,7 @@ class Fetcher:
             location = part.outputs[0]._location
             if self.holders.membership.is_lost(location.node, location.incarnation):
                 check.lost.setdefault(location.id, GONE.format(location.node))
-        return reasons_of(read.outputs, check.lost)
+        return without_copied(reasons_of(read.outputs, check.lost), read.copies)
 
     async def _monitor(self) -> None:
         try:
@@ -354,6 +447,7 @@ class Fetcher:
                 self.holders.check()
                 self._in_threads.take_over()  # in case that an interrupt has kept it from starting
                 self._read_ahead.expire()
+                self.broadcasts.expire(self.holders.tick_s)
                 self._idle_s = 0.0 if self._reads else self._idle_s + self.holders.tick_s
                 if self._idle_s >= HEADERS_KEPT_S:
                     self.header_cache.clear()
@@ -363,11 +457,12 @@ class Fetcher:
     def close(self) -> None:
         """Fail the reads in progress, and refuse new reads. Idempotent."""
         self._closed = True
-        for reference in self._reads.copy():
-            if (read := reference()) is not None and (read.parts or read.later_parts):
+        for read in self._open_reads():
+            if read.parts or read.later_parts:
                 read.fail(self._closed_error())
         self._in_threads.close()
         self.holders.close()
+        self.broadcasts.drop()
         self._read_ahead.clear()
         self.header_cache.clear()
 
@@ -375,3 +470,7 @@ class Fetcher:
         if not self._store.node:
             return ClosedError("the program is exiting: read before its main thread ends")
         return ClosedError(f"node {self._store.node} is closed: read inside its with block")
+
+
+def _latest(losses: Losses) -> Losses:
+    return dict(list(losses.items())[-ABSENT_NODES_MAX:])

@@ -31,7 +31,7 @@ ALL_ROWS: Final = range(sys.maxsize)
 
 HANDLE_VERSION: Final = 4
 """Version 2 adds the sources of a merge and the owner, 3 the index of a stored output, and 4 the
-holder's address and cluster."""
+holder's address and cluster, and the lineage."""
 
 NO_PARTITIONS: Final = np.empty(0, np.uint8)
 
@@ -74,6 +74,18 @@ class Location(NamedTuple):
     cluster: str = ""
 
 
+class Lineage(NamedTuple):
+    """Where the rows of an output come from, beyond the ids of its sources."""
+
+    original: bytes = b""
+    """For a copy: the id of the output that was written or merged."""
+    tasks: tuple[tuple[bytes, str, str | int], ...] = ()
+    """The id, the shuffle and the task of each source that has a task."""
+
+
+NO_LINEAGE: Final = Lineage()
+
+
 class ShuffleOutput:
     """The handle of one task's output; created by :meth:`laminar.Node.write_shuffle`.
 
@@ -88,6 +100,7 @@ class ShuffleOutput:
         "_holder",
         "_index",
         "_layout",
+        "_lineage",
         "_location",
         "_origin",
         "_owner",
@@ -106,12 +119,14 @@ class ShuffleOutput:
         sizes: Numbers,
         owner: NodeId | None = None,
         index: StoredIndex | None = None,
+        lineage: Lineage = NO_LINEAGE,
     ) -> None:
         self._checked: Any = None
         """What ``ReadOptions.of`` has found for the latest list that began with this handle."""
         self._index = index
         """Where the blocks are in the store; ``None`` if a node holds them."""
         self._layout = _intern_layout(layout)
+        self._lineage = lineage
         self._location = location
         self._holder = _holder_of(location.node, location.addr, location.cluster)
         self._owner = owner
@@ -145,14 +160,21 @@ class ShuffleOutput:
         return self._owner
 
     @property
+    def task(self) -> str | int | None:
+        """The task that the write has named; ``None`` if it has named none, and after a merge."""
+        tasks = self._lineage.tasks
+        return tasks[0][2] if tasks and not self._is_merged else None
+
+    @property
     def sources(self) -> frozenset[ShuffleOutput]:
         """The originally written outputs, which must be written again if this output is lost.
 
         The sources equal the handles that ``write_shuffle`` returned, through any merges and
         copies, but cannot be read. An output that was neither merged nor copied is its own source.
         """
+        lineages = {task[0]: Lineage(tasks=(task,)) for task in self._lineage.tasks}
         return frozenset(
-            unreadable_handle(self._layout, NodeId(node), output_id)
+            _unreadable(self._layout, NodeId(node), output_id, lineages.get(output_id, NO_LINEAGE))
             for output_id, node in origins.members(self._origins)
         )
 
@@ -177,8 +199,8 @@ class ShuffleOutput:
 
     @property
     def size_bytes(self) -> int:
-        """The total size of the partitions in this handle."""
-        return int(self._sizes.sum())
+        """The total size of the partitions in this handle, with the output's dictionaries."""
+        return self._size_of(self._rows, self._sizes)
 
     @property
     def partition_rows(self) -> Counter[int]:
@@ -202,11 +224,27 @@ class ShuffleOutput:
 
         The two sides of a partition-wise join must pass this check.
         """
-        other_settings = dict(other._layout.fingerprint)
-        for setting, value in self._layout.fingerprint:
-            other_value = other_settings.get(setting, value)
-            if not agree(setting, value, other_value):
-                raise mismatch_error(setting, self, value, other, other_value)
+        common_fingerprint([self, other])
+
+    def _size_of(self, rows: Numbers, sizes: Numbers) -> int:
+        return int(sizes.sum()) + (self._location.header_bytes if rows.any() else 0)
+
+    @property
+    def _rows_bytes(self) -> int:
+        """The size without shared dictionaries, from which the width of a row follows."""
+        return int(self._sizes.sum())
+
+    @property
+    def _process(self) -> bytes:
+        """The token of the process that holds the output, or has stored it."""
+        return self._location.id[:8]
+
+    @property
+    def _original(self) -> bytes:
+        """An id that all copies share. Two merges of the same sources may differ in their order."""
+        if isinstance(self._origin, bytes):
+            return self._origin
+        return self._lineage.original or self._location.id
 
     @property
     def _origins(self) -> Origins:
@@ -233,6 +271,7 @@ class ShuffleOutput:
             sizes,
             self._owner,
             self._index,
+            self._lineage,
         )
 
     def _with_index(self, index: StoredIndex) -> ShuffleOutput:
@@ -297,14 +336,15 @@ class ShuffleOutput:
             _pack_array(self._sizes),
             self._owner,
             None if self._index is None else self._index.packed(),
+            () if self._lineage is NO_LINEAGE else tuple(self._lineage),
         )
         return _unpickled, (HANDLE_VERSION, *state)
 
 
-def unreadable_handle(layout: Layout, node: NodeId, output_id: bytes) -> ShuffleOutput:
+def _unreadable(layout: Layout, node: NodeId, output_id: bytes, lineage: Lineage) -> ShuffleOutput:
     """Build a handle that identifies an output but cannot be read."""
-    location = Location(node, UNKNOWN_INCARNATION, output_id)
-    return ShuffleOutput(layout, location, output_id, NO_PARTITIONS, NO_PARTITIONS, NO_PARTITIONS)
+    location, none = Location(node, UNKNOWN_INCARNATION, output_id), NO_PARTITIONS
+    return ShuffleOutput(layout, location, output_id, none, none, none, lineage=lineage)
 
 
 def _parse_schema(serialized: bytes) -> pa.Schema:
@@ -330,7 +370,7 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         raise NewerFormatError(
             f"this output handle has version {version}, from a newer release of Laminar: upgrade"
         )
-    layout, location, origin, selected, rows, sizes, owner, index = _migrated(state)
+    layout, location, origin, selected, rows, sizes, owner, index, lineage = _migrated(state)
     if selected:
         selected = _unpack_array_cached(*selected)  # many handles select the same partitions
     return ShuffleOutput(
@@ -342,12 +382,13 @@ def _unpickled(version: int, *state: Any) -> ShuffleOutput:
         _unpack_array(*sizes),
         owner,
         None if index is None else StoredIndex.unpack(*index),
+        Lineage(*lineage) if lineage else NO_LINEAGE,
     )
 
 
 def _migrated(state: tuple[Any, ...]) -> tuple[Any, ...]:
     """The ``state`` in the latest version. Versions have only added optional fields."""
-    return (*state, None, None)[:8]
+    return (*state, None, None, None)[:9]
 
 
 def _pack_array(array: Numbers | None) -> tuple[str, bytes] | None:
@@ -411,6 +452,17 @@ def as_handle_list(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[Shu
                 f"expected a handle that write_shuffle returned, got {type(handle).__name__}"
             )
     return handles
+
+
+def common_fingerprint(outputs: Iterable[ShuffleOutput]) -> tuple[tuple[str, str], ...]:
+    """The settings of all ``outputs``. A key of only nulls lacks some, and so matches any."""
+    found: dict[str, tuple[str, ShuffleOutput]] = {}
+    for output in outputs:
+        for setting, value in output._layout.fingerprint:
+            first_value, first = found.setdefault(setting, (value, output))
+            if not agree(setting, first_value, value):
+                raise mismatch_error(setting, first, first_value, output, value)
+    return tuple((setting, value) for setting, (value, _) in found.items())
 
 
 def mismatch_error(

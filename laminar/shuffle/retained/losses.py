@@ -14,8 +14,21 @@ from laminar.shuffle.retained.parts import Losses
 
 def reasons_of(outputs: Sequence[ShuffleOutput], lost: Losses) -> dict[ShuffleOutput, str]:
     """Return those ``outputs`` that are ``lost`` by themselves or with their holder, and why."""
-    reasons = ((it, lost.get(it._location.id) or lost.get(it._holder)) for it in outputs)
-    return {output: reason for output, reason in reasons if reason}
+    return {output: reason for output in outputs if (reason := reason_of(output, lost))}
+
+
+def reason_of(output: ShuffleOutput, lost: Losses) -> str:
+    """Return why ``output`` is ``lost``, or nothing."""
+    with_holder = (lost.get(output._process) or lost.get(output._holder)) if output.node else None
+    return lost.get(output._location.id) or with_holder or ""
+
+
+def without_copied(
+    reasons: dict[ShuffleOutput, str], copies: Sequence[Sequence[ShuffleOutput]]
+) -> dict[ShuffleOutput, str]:
+    """Omit the lost outputs that have another of their ``copies`` left."""
+    safe = {it for group in copies if not reasons.keys() >= set(group) for it in group}
+    return {output: reason for output, reason in reasons.items() if output not in safe}
 
 
 def combined(error: OutputLostError, other: OutputLostError) -> OutputLostError:

@@ -2,7 +2,7 @@
 
 This is an external merge of the sources' runs, which are sorted by partition. If memory does not
 allow reading all runs at once, earlier passes merge groups of runs into temporary outputs. The
-service first copies each source that is remote, or of which only some partitions are selected.
+service first copies each source that is remote, partly selected, or of another schema.
 """
 
 from __future__ import annotations
@@ -77,6 +77,7 @@ class Merge:
         A temporary has the name and owner of the merged output, so that both are dropped together.
         """
         temporary = self._store.begin(self._output.name, self._output.pool, self._output.owner)
+        temporary.compress_spills = self._output.compress_spills
         self.temporaries.append(temporary)
         return temporary
 

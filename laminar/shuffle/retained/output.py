@@ -28,7 +28,7 @@ from laminar.arrow.concatenation import Concatenator
 from laminar.errors import ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.fetch.messages import Ranges
-from laminar.shuffle.retained.handle import Layout, Location, ShuffleOutput
+from laminar.shuffle.retained.handle import NO_LINEAGE, Layout, Location, ShuffleOutput
 from laminar.shuffle.retained.origins import Origins
 from laminar.shuffle.stored.index import StoredIndex
 
@@ -68,6 +68,8 @@ class Output:
         self.name = name
         self.owner = owner
         self.pool = pool
+        self.compress_spills = False
+        self.lineage = NO_LINEAGE
         self.began_ns = time.time_ns()
         self.buffer: PartitionBuffer | None = None
         """The rows; ``None`` until their schema is known."""
@@ -90,6 +92,7 @@ class Output:
             self.check_open()
             if self.buffer is None:
                 self.buffer = self._new_buffer(schema)
+                self.buffer._on_disk.saves_space = self.compress_spills
             return self.buffer
 
     def _new_buffer(self, schema: pa.Schema) -> PartitionBuffer:
@@ -130,15 +133,24 @@ class Output:
         runs, index = self._complete(buffer)
         buffer._distinct = None  # frees the writer's dictionaries
         self._index_runs(runs)
+        headers = {header for run in runs for header in run.shared_headers()}
         location = self._current_location()._replace(
             stored_bytes=sum(run.size_bytes for run in runs),
             largest_bytes=max((run.largest_bytes for run in runs), default=0),
-            header_bytes=sum(run.shared_header_bytes() for run in runs),
+            header_bytes=sum(size for _, size in headers),
             shared_bytes=_estimate_shared_bytes(runs),
         )
         rows, sizes = _partition_totals(runs, layout.partitions, selected)
         handle = ShuffleOutput(
-            layout, location, origin or self.id, selected, rows, sizes, self.owner, index
+            layout,
+            location,
+            origin or self.id,
+            selected,
+            rows,
+            sizes,
+            self.owner,
+            index,
+            self.lineage,
         )
         # After a concurrent drop, the handle would wrongly have no rows.
         self.open(schema)._check_open()

@@ -11,7 +11,7 @@ parts of 2 MiB::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -19,7 +19,7 @@ from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import LaminarError
 from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.fetch.messages import PARTITIONS_MAX, PIECES_MAX, Piece, Ranges, without_rows
-from laminar.shuffle.retained.decoder import Rows
+from laminar.shuffle.retained.decoder import Rows, Source
 from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.stored.index import BlockRows, StoredIndex
 
@@ -38,7 +38,7 @@ STORED_PART_BYTES: Final = 16 << 20
 """The size of a part of a stored output, after decompression. Each request is billed."""
 
 Losses: TypeAlias = dict[bytes | Holder, str]
-"""Why an output with this id, or all outputs of this holder, cannot be read."""
+"""Why the output with this id, or all outputs of this process or holder, cannot be read."""
 
 
 class Consumer(Protocol):
@@ -59,7 +59,7 @@ class Part:
 
     outputs: list[ShuffleOutput]
     pieces: list[Piece]
-    """The rows that are missing."""
+    """The rows that are missing; none if they come from a shared read."""
     rows: int = 0
     """Their number."""
     size_bytes: int = 0
@@ -96,6 +96,15 @@ class Part:
         self.answer = answer
         self._notify()
 
+    def lose(self, processes: Losses) -> bool:
+        """Record a loss if missing rows were in one of these dead ``processes``, and return so."""
+        tokens = [piece[0][:8] for piece in self.pieces if self.rows and self.outputs[0].node]
+        lost: Losses = {token: processes[token] for token in tokens if token in processes}
+        if lost:
+            self.lost = lost
+            self._notify()
+        return bool(lost)
+
     def fail(self, error: LaminarError) -> None:
         """Record an error that writing the outputs again would not repair."""
         self.error, self.fetch = error, None
@@ -124,12 +133,16 @@ class PartSize:
 
 
 def split_into_parts(
-    outputs: Sequence[ShuffleOutput], partitions: Numbers | None, rows: range, size: PartSize
+    outputs: Sequence[ShuffleOutput],
+    partitions: Numbers | None,
+    rows: range,
+    size: PartSize,
+    source_of: Source,
 ) -> Iterator[Part]:
     """Yield the parts of a read in the order of delivery, for the rows at positions ``rows``."""
     start, stop = rows.start, rows.stop  # relative to the next group of partitions
     single = partitions.item() if partitions is not None and len(partitions) == 1 else None
-    part, holder = Part([], []), None
+    part, part_source = Part([], []), None
     for output in outputs:
         location = output._location
         if output._index is not None:
@@ -140,7 +153,7 @@ def split_into_parts(
             yield from _stored_parts(output, output._index, numbers, range(start, stop), size)
             start, stop = start - int(row_counts.sum()), stop - int(row_counts.sum())
             continue
-        target_bytes = size.of(output)
+        target_bytes, source = size.of(output), source_of(output)
         if single is not None and output._selected is None:  # the usual read, without arrays
             groups: Iterable[tuple[Ranges, int, int, int]] = (
                 ([(single, single + 1)], 1, output._rows.item(single), output._sizes.item(single)),
@@ -160,12 +173,12 @@ def split_into_parts(
                 if part.rows and (
                     part.size_bytes + piece_bytes > target_bytes
                     or part.partitions + count > PART_PARTITIONS_MAX
-                    or holder != output._holder
+                    or part_source != source
                 ):
                     yield part
                     part, target_bytes = Part([], []), size.of(output)
                     continue
-                holder = output._holder
+                part_source = source
                 part.outputs.append(output)
                 part.pieces.append((location.id, ranges, first, first + piece_rows))
                 part.rows += piece_rows
@@ -240,13 +253,15 @@ def _stored_parts(
         yield part()
 
 
-def group_into_requests(parts: Iterable[Part], request_bytes: int) -> list[list[Part]]:
-    """Group ``parts`` by holder, into requests of about ``request_bytes`` within the limits."""
+def group_into_requests(
+    parts: Iterable[Part], request_bytes: int, source_of: Source
+) -> list[list[Part]]:
+    """Group ``parts`` by source, into requests of about ``request_bytes`` within the limits."""
     requests: list[list[Part]] = []
-    latest: dict[Holder, tuple[list[Part], int, int, int]] = {}
+    latest: dict[Hashable, tuple[list[Part], int, int, int]] = {}
     for part in parts:
-        holder = part.outputs[0]._holder
-        request, size, pieces, partitions = latest.get(holder) or ([], 0, 0, 0)
+        source = source_of(part.outputs[0])
+        request, size, pieces, partitions = latest.get(source) or ([], 0, 0, 0)
         size, pieces = size + part.size_bytes, pieces + len(part.pieces)
         partitions += part.partitions
         if (
@@ -258,5 +273,5 @@ def group_into_requests(parts: Iterable[Part], request_bytes: int) -> list[list[
             requests.append(request := [])
             size, pieces, partitions = part.size_bytes, len(part.pieces), part.partitions
         request.append(part)
-        latest[holder] = request, size, pieces, partitions
+        latest[source] = request, size, pieces, partitions
     return requests

@@ -5,23 +5,28 @@ any thread, and the consumer gets their rows from ``take()``.
 
 Invariant: rows are delivered in the order of the handles, then of the partitions, then of writing.
 A part leaves the read only with all the rows that the handles state.
+
+Copies of an output have the same rows in the same order. To change to one, a read therefore only
+plans its parts again, from the position of its next row.
 """
 
 from __future__ import annotations
 
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Set
 from copy import copy
+from types import NoneType
 from typing import cast
 
 import pyarrow as pa
 
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import LaminarError
-from laminar.shuffle.fetch.call import Post
+from laminar.shuffle.fetch.call import Holder, Post
 from laminar.shuffle.retained.decoder import DECODED_BYTES, RowDecoder, Rows, Undecoded
 from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.losses import reason_of
 from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, PartSize, split_into_parts
 
 
@@ -33,14 +38,24 @@ class Read:
 
     def __init__(
         self,
-        outputs: Sequence[ShuffleOutput],
+        outputs: list[ShuffleOutput],
+        copies: list[list[ShuffleOutput]],
         wanted: Numbers | None,
         rows: range,
         decoder: RowDecoder,
         prefetch_bytes: int,
-        post: Post | None = None,
+        post: Post | None,
     ) -> None:
-        self.outputs = outputs
+        self.sources = outputs
+        """The outputs from which the rows are fetched."""
+        self.outputs = [output for group in copies for output in group] or outputs
+        """The outputs among which an error names the lost ones."""
+        self.copies = [group.copy() for group in copies]
+        """The handles with the rows of each output, if any has several. The first is in use."""
+        self.has_news = bool(self.copies)
+        """Whether :meth:`choose_copies` is due."""
+        self.leased: Set[Holder] = frozenset()
+        """The holders that should wait for this read before they close."""
         self.decoder = decoder
         self.post = post
         self.wake: Callable[[], object] = bool
@@ -59,10 +74,38 @@ class Read:
         """The parts that are requested and not yet delivered, in the order of delivery."""
         self._prefetch_bytes = prefetch_bytes
         self._size = PartSize(prefetch_bytes // PARTS_AHEAD)
-        self.later_parts: Iterator[Part] | None = split_into_parts(
-            outputs, wanted, rows, self._size
-        )
+        self._wanted, self._rows = wanted, rows
+        self._decoded_rows = 0
+        self._lost_copies: Losses = {}
+        self._is_damaged = False
+        self.later_parts: Iterator[Part] | None = self.remaining_parts()
         """The parts that are not yet planned; ``None`` once their end is known."""
+
+    def remaining_parts(self) -> Iterator[Part]:
+        """Plan the rows that are not yet decoded."""
+        rows, source_of = self._rows[self._decoded_rows :], self.decoder.source_of
+        return split_into_parts(self.sources, self._wanted, rows, self._size, source_of)
+
+    def choose_copies(self, doubts: Losses) -> None:
+        """Avoid outputs that are lost or in doubt. Set :attr:`lost` if a needed one has no copy."""
+        self.has_news = False
+        losses = [part.lost for part in self.parts if part.lost]
+        for lost in losses:
+            self._lost_copies |= lost
+
+        def rank(output: ShuffleOutput) -> list[bool]:
+            return [bool(reason_of(output, known)) for known in (self._lost_copies, doubts)]
+
+        for group in self.copies:
+            if len(group) > 1:
+                group.sort(key=rank)
+        if (sources := [group[0] for group in self.copies]) != self.sources:
+            for part in self.parts:
+                part.read = NoneType  # as a dead reference does, this ends its request
+            self.sources, self._is_damaged = sources, False
+            self.parts, self.reserved_bytes, self.later_parts = deque(), 0, self.remaining_parts()
+        elif losses or self._is_damaged:
+            self.lost = self._lost_copies
 
     def to_request(self, free_bytes: int, budget_bytes: int, *, waits: bool = False) -> list[Part]:
         """Reserve and return the next parts, while the node has ``free_bytes`` of its budget.
@@ -98,7 +141,9 @@ class Read:
 
     def notice(self, part: Part) -> None:
         """Take note of the answer to ``part``, in any thread."""
-        if part.lost:
+        if part.lost and self.copies:
+            self.has_news = True
+        elif part.lost:
             self.lost = part.lost | self.lost
         if part.error is not None:
             self.fail(part.error)
@@ -131,7 +176,12 @@ class Read:
         """Replace the delivery by the result of ``decoder.batches``."""
         self.taken = []
         self.batches += batches
-        if lost:
+        if self.copies:
+            self._decoded_rows += sum(map(len, batches))
+            if lost:
+                self._lost_copies |= lost
+                self._is_damaged = self.has_news = True
+        elif lost:
             self.lost = lost | self.lost
 
     def next_batch(self) -> pa.RecordBatch | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 import anyio
 import pyarrow as pa
@@ -11,10 +11,12 @@ import pyarrow as pa
 from laminar.errors import ClosedError, OutputLostError
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.decoder import are_ready
-from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.read import Read
 from laminar.support.async_only import AsyncOnly
 from laminar.support.time_slice import TimeSlice
+
+if TYPE_CHECKING:
+    from laminar.shuffle.retained.fetcher import Fetcher
 
 
 class ShuffleReader(AsyncOnly):

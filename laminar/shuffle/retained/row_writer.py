@@ -38,6 +38,7 @@ class RowWriter:
             output.pool.memory_limit_bytes,
             partition_bytes=hints.block_bytes,
             are_immutable=hints.are_immutable,
+            writer=next((task for _, _, task in output.lineage.tasks), None),
         )
         self._run_bytes = run_bytes(output.pool)
 

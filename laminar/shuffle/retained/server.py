@@ -1,6 +1,6 @@
 """The fetch server: answers the requests on each connection that a reader has opened.
 
-Invariant: the holder never dials, and keeps nothing of a request after its response. A connection
+Invariant: the holder never dials, and keeps nothing of a fetch after its response. A connection
 has one frame in memory, and frames shrink while others wait to be sent. So stalled readers delay no
 other, and any connection may be closed: its reader asks again.
 """
@@ -8,7 +8,7 @@ other, and any connection may be closed: its reader asks again.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -23,12 +23,26 @@ from laminar.arrow.buffer.blocks import Block
 from laminar.arrow.compression.codec import Level
 from laminar.arrow.compression.rule import CompressionRule
 from laminar.config import ShuffleConfig
-from laminar.errors import ConfigError, ProtocolError, SpillError, StreamClosedError, StreamError
+from laminar.errors import (
+    NAMED_MAX,
+    ConfigError,
+    ProtocolError,
+    SpillError,
+    StreamClosedError,
+    StreamError,
+)
 from laminar.model import Incarnation, NodeId
 from laminar.net.descriptors import reserve_descriptors
 from laminar.net.stream import SendBuffer
 from laminar.shuffle.fetch.connection import is_dead, keepalive_of
-from laminar.shuffle.fetch.messages import Drop, Request, decode_drop, decode_request
+from laminar.shuffle.fetch.messages import (
+    Drop,
+    Lease,
+    Request,
+    decode_drop,
+    decode_lease,
+    decode_request,
+)
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
 from laminar.shuffle.retained.response import ResponseFrame
@@ -53,6 +67,9 @@ RESERVED_DESCRIPTORS: Final = 64
 FRAME_PIECES: Final = 4
 """A frame has up to this multiple of ``target_frame_bytes``: usually a whole response."""
 
+QUIET_S: Final = 0.05
+"""A closing holder waits this long for requests that are on their way."""
+
 MEASURED_BYTES: Final = 256 << 10
 FRAME_BYTES_MIN: Final = 16 << 10
 FREE_SHARE: Final = 4
@@ -68,13 +85,26 @@ class _Reader:
     rule: CompressionRule | None
     age_s: float = 0.0
     sent_bytes: int = 0
+    is_answering: bool = False
+    lease: int = 0
+    """The reader that has asked on this connection to be waited for."""
 
 
 class BlockServer:
-    """Serves the outputs of ``store`` on the connections of ``acceptor``."""
+    """Serves the outputs of ``store`` on the connections of ``acceptor``.
 
-    def __init__(self, store: OutputStore, acceptor: Acceptor, config: ShuffleConfig) -> None:
+    ``on_drop`` gets the name of each shuffle that a peer drops.
+    """
+
+    def __init__(
+        self,
+        store: OutputStore,
+        acceptor: Acceptor,
+        config: ShuffleConfig,
+        on_drop: Callable[[str], None],
+    ) -> None:
         self.served_bytes = 0
+        self._on_drop = on_drop
         self._store = store
         self._acceptor = acceptor
         self._config = config
@@ -91,6 +121,27 @@ class BlockServer:
         """Take connections until :meth:`close`, and serve them until ``tasks`` are cancelled."""
         self._acceptor.handlers[Purpose.FETCH] = partial(self._take, tasks)
         tasks.start_soon(self._close_dead_connections)
+
+    async def wait_for_reads(self) -> None:
+        """Wait up to ``close_timeout_s`` until no read needs the outputs any more."""
+        with anyio.move_on_after(self._config.close_timeout_s):
+            is_needed = True
+            while is_needed and self._store.sizes().outputs:
+                served_bytes = self.served_bytes
+                await anyio.sleep(QUIET_S)
+                is_needed = served_bytes != self.served_bytes or bool(self._active_peers())
+            return
+        if peers := self._active_peers():
+            _log.warning(
+                "%s closes after close_timeout_s (%g s), although %s still read its outputs",
+                self._store.node,
+                self._config.close_timeout_s,
+                ", ".join(peers[:NAMED_MAX]),
+            )
+
+    def _active_peers(self) -> list[str]:
+        active = (reader for reader in self._readers if reader.lease or reader.is_answering)
+        return sorted({reader.accepted.hello.node for reader in active})
 
     def close(self) -> None:
         """Refuse new connections, and close the others."""
@@ -166,12 +217,23 @@ class BlockServer:
             await send_close_frame(reader.accepted.stream, failure)
             self._close(reader)
 
-    def _drop(self, drop: Drop) -> None:
-        for output_id in drop.outputs:
-            self._store.drop(output_id)
-        if drop.shuffle:
-            name = drop.shuffle.decode(errors="surrogatepass")
+    async def _drop(self, drop: Drop) -> None:
+        def free() -> None:
+            for output_id in drop.outputs:
+                self._store.drop(output_id)
             self._store.drop_all(self._store.list_outputs(name))
+
+        if name := drop.shuffle.decode(errors="surrogatepass"):
+            self._on_drop(name)
+        await in_thread(free, self._threads)
+
+    def _lease(self, reader: _Reader, lease: Lease) -> None:
+        if lease.is_reading:
+            reader.lease = lease.reader
+            return
+        for other in self._readers:
+            if other.lease == lease.reader:
+                other.lease = 0
 
     async def _respond(self, reader: _Reader, request_frame: Frame) -> None:
         """Send the response. Rows are selected for one frame at a time, so the rest can spill."""
@@ -179,13 +241,15 @@ class BlockServer:
         if reader.age_s >= config.connection_age_max_s:
             raise StreamClosedError("it has reached connection_age_max_s")
         if kind == Kind.DROP:
-            await in_thread(partial(self._drop, decode_drop(body)), self._threads)
+            await self._drop(decode_drop(body))
+        elif kind == Kind.LEASE:
+            self._lease(reader, decode_lease(body))
         elif kind != Kind.FETCH:
             raise ProtocolError("order", f"{KIND_NAMES[kind]} instead of a request")
         request = decode_request(body) if kind == Kind.FETCH else Request([], 0)
         GIL_MONITOR.record_transfer(may_shorten=config.shorten_switch_interval)
         pieces, room_bytes, known = request.pieces, request.bytes_max, set(request.known_headers)
-        is_last = False
+        is_last, reader.is_answering = False, True
         while not is_last:
             share_bytes = max(FRAME_BYTES_MIN, self._free_bytes // FREE_SHARE)
             frame_bytes = min(share_bytes, self._frame_bytes_for(reader, request.repeats))
@@ -210,6 +274,7 @@ class BlockServer:
                 await self._send(reader, buffers, share_bytes)
             finally:
                 self._free_bytes += used_bytes
+        reader.is_answering = False
 
     def _frame_bytes_for(self, reader: _Reader, repeats: int) -> int:
         size = self._frame_bytes >> repeats

@@ -28,11 +28,18 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
-from laminar.shuffle.retained.handle import Location, ShuffleOutput, as_handle_list
+from laminar.shuffle.retained.handle import (
+    Lineage,
+    Location,
+    ShuffleOutput,
+    as_handle_list,
+    common_fingerprint,
+)
 from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions, check_readable
+from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.output import Output, run_bytes
 from laminar.shuffle.retained.owners import Owners
+from laminar.shuffle.retained.read_options import ReadOptions, check_readable
 from laminar.shuffle.retained.reader import ShuffleReader
 from laminar.shuffle.retained.row_writer import RowWriter
 from laminar.shuffle.retained.server import BlockServer
@@ -74,7 +81,9 @@ class RetainedOutputs:
         self.fetcher = Fetcher(
             self.store, holders, config, lambda it: validates and it.node != node
         )
-        self._server = BlockServer(self.store, receiver.acceptor, config)
+        self._server = BlockServer(
+            self.store, receiver.acceptor, config, self.fetcher.broadcasts.drop
+        )
         self._grace_s = sender.config.effective_owner_grace_s
         self._owners = Owners(sender.local_id, self._grace_s)
         # A separate limiter, because writers may hold all threads of the default limiter.
@@ -91,12 +100,16 @@ class RetainedOutputs:
 
     async def __aexit__(self, _: object, exc: BaseException | None, __: object) -> None:
         self.fetcher.close()
-        self._server.close()
-        self._tasks.cancel_scope.cancel()
         try:
-            await leave(self._stack, exc)
+            if exc is None:
+                await self._server.wait_for_reads()
         finally:
-            self.store.close()
+            self._server.close()
+            self._tasks.cancel_scope.cancel()
+            try:
+                await leave(self._stack, exc)
+            finally:
+                self.store.close()
 
     # -- writing ---------------------------------------------------------------------------
 
@@ -147,11 +160,14 @@ class RetainedOutputs:
         if options.owner is None and options.store is None:
             options = options._replace(owner=source.owner)
         async with self._writing(source.name, options, is_sorted=True) as output:
+            output.lineage = source._lineage._replace(original=source._original)
             await self._fetch_into(output, source, schema, all_sources=[source])
             finish = partial(
                 output.finish, schema, source._layout, source._origin, source._selected
             )
             copy = await in_thread(finish, None)
+        if copy._location.header_bytes != source._location.header_bytes:
+            return copy  # the partitions of one are charged with dictionaries that the other shares
         return copy._with_partitions(source._selected, source._rows, source._sizes)
 
     async def _fetch_into(
@@ -191,7 +207,11 @@ class RetainedOutputs:
         sources = share_credentials(as_handle_list(outputs), options.store)
         if not sources:
             raise ConfigError("merge_outputs needs at least one output")
-        schema = ReadOptions.of(sources).schema  # also checks that they can be read together
+        read = ReadOptions.of(sources)  # also checks that they can be read together
+        if read.copies:
+            raise ConfigError("some of the outputs to merge are copies of others: pass one of each")
+        schema, fingerprint = read.schema, common_fingerprint(sources)
+        layout = sources[0]._layout._replace(schema=read.encoded_schema, fingerprint=fingerprint)
         selected = common_selection(sources)
         if options.owner is None and options.store is None:
             options = options._replace(owner=common_owner(sources))
@@ -199,13 +219,15 @@ class RetainedOutputs:
             merge = Merge(self.store, output, schema)
             await self._run_merge(merge, [source for source in sources if source.rows], schema)
             origin = origins.union(source._origins for source in sources)
-            finish = partial(output.finish, schema, sources[0]._layout, origin, selected)
+            tasks = (task for source in sources for task in source._lineage.tasks)
+            output.lineage = Lineage(tasks=tuple(tasks))
+            finish = partial(output.finish, schema, layout, origin, selected)
             return await in_thread(finish, None)
 
     async def _run_merge(
         self, merge: Merge, sources: list[ShuffleOutput], schema: pa.Schema
     ) -> None:
-        # A merge reads whole local outputs, so remote and partly selected sources are copied first.
+        # A merge reads whole local outputs as they are, so it first copies the other sources.
         copies: dict[ShuffleOutput, Output] = {}
         steps = StoppableSteps(merge.steps(sources, copies))
 
@@ -215,7 +237,8 @@ class RetainedOutputs:
 
         try:
             for source in sources:
-                if not self.store.is_holder_of(source) or source._selected is not None:
+                is_whole = self.store.is_holder_of(source) and source._selected is None
+                if not (is_whole and source.schema.equals(schema)):
                     copies[source] = merge.new_temporary()
                     await self._fetch_into(copies[source], source, schema, all_sources=sources)
             await _run_steps(steps)
@@ -286,6 +309,7 @@ class RetainedOutputs:
     ) -> None:
         """Free a shuffle here, on other ``nodes`` and in a ``store``."""
         place = None if store is None else StoreFolder.of(store, name)
+        self.fetcher.broadcasts.drop(name)
         await self._free(self.store.list_outputs(name))
         if place is not None:
             await delete_shuffle_until_cancelled(place)
@@ -309,7 +333,7 @@ class RetainedOutputs:
         for output in outputs:
             if self.store.is_holder_of(output):
                 await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
-            elif output.node:
+            elif output.node and output._process not in self.fetcher.dead:
                 remote.append(output)
         if stored:
             await until_cancelled(partial(delete_outputs, stored))
@@ -320,7 +344,7 @@ class RetainedOutputs:
 
     def read(self, options: ReadOptions) -> ShuffleReader:
         """Create a reader and start its prefetching; see :meth:`laminar.Node.read_shuffle`."""
-        return ShuffleReader(self.fetcher, self.fetcher.open(options))
+        return self.fetcher.reader(options)
 
     def statistics(self) -> RetainedStatistics:
         """Return a snapshot of the counters of the store, the server and the fetcher."""

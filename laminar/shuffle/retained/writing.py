@@ -11,7 +11,7 @@ from laminar.arrow.buffer.partition_buffer import BufferPool
 from laminar.errors import ConfigError, SpillError
 from laminar.model import node_id
 from laminar.shuffle.partitioned.bounded_input import Rows
-from laminar.shuffle.retained.handle import ShuffleOutput
+from laminar.shuffle.retained.handle import Lineage, ShuffleOutput
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.output import Output
 from laminar.shuffle.retained.row_writer import RowWriter
@@ -26,6 +26,14 @@ INTERRUPTED_CLEAN_UP_S: Final = 3.0
 
 def begin(store: OutputStore, name: str, options: WriteOptions, *, is_sorted: bool) -> Output:
     """Register a new output. The rows of a copy or a merge are sorted by partition."""
+    output = _registered(store, name, options, is_sorted=is_sorted)
+    output.compress_spills = options.compress_spills
+    if options.task is not None:
+        output.lineage = Lineage(tasks=((output.id, name, options.task),))
+    return output
+
+
+def _registered(store: OutputStore, name: str, options: WriteOptions, *, is_sorted: bool) -> Output:
     owner, place = options.owner, options.store
     if place is None:
         pool = store.pool(options.memory_limit, options.spill_dir)

@@ -143,7 +143,7 @@ def run(node, data, **options):
     ("data", "options", "message"),
     [
         (pa.table({"rwo": [1]}), {}, "column 'row'"),
-        (numbered(0, 9, 1), {}, "cast all batches"),
+        (numbered(0, 9, 1), {}, "the same columns"),
         (numbered(0, 9), {"partitions": 3}, "differ in vnodes"),
         (numbered(0, 9), {"hash": "spark"}, "differ in hash function"),
         ("orders.parquet", {}, "got str"),
@@ -198,9 +198,9 @@ def test_missing_spill_directory_on_one_node_is_reported_on_all(tmp_path):
 
 def test_differing_column_of_a_wide_table_is_reported_on_all():
     common = {"row": [1]} | {f"column_{n}": [n] for n in range(60)}
-    notes = {"a": [None], "b": ["text"]}
+    notes = {"a": [1.5], "b": ["text"]}
     for done in on_both(lambda node: run(node, pa.table(common | {"note": notes[node.id]}))):
-        for part in ("column 62 ", "(note: null)", "(note: string)"):
+        for part in ("column 62 ", "(note: double)", "(note: string)"):
             assert part in str(done.exception())
 
 

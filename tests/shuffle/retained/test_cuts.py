@@ -14,7 +14,8 @@ from laminar.arrow.buffer import blocks, decoding
 from laminar.arrow.codec import split_rows
 from laminar.errors import PeerUnreachableError
 from laminar.shuffle.fetch.messages import decode_answer
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.faults import Faults
 from laminar.testing.simulation import simulate

@@ -7,7 +7,8 @@ import anyio
 from laminar.config import ShuffleConfig
 from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.receiver import ShuffleReceiver
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.shuffle.sender import ShuffleSender
 from laminar.testing.simulation import simulate

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 import laminar
-from laminar.shuffle.retained import handle, options
+from laminar.shuffle.retained import handle, read_options
 from tests.shuffle.retained.nodes import member, table
 
 
@@ -81,7 +81,9 @@ def test_misuse_is_refused(node):
         ([output], iter("1"), "must be integers"),
         ([output], [True, False], "got list of bool"),
         ([output], iter([True, False]), "not booleans"),
-        ([output, node.copy_output(output)], None, "one handle per task"),
+        ([output, output], None, "each handle once"),
+        ([output, node.copy_output(output), output], None, "each handle once"),
+        ([output, node.copy_output(output.select(1))], None, "would be duplicated"),
         ("s", None, "outputs must be a ShuffleOutput"),
         (iter([output, "s"]), None, "expected a handle"),
     ]:
@@ -103,7 +105,7 @@ def test_misuse_is_refused(node):
 
 def test_a_list_is_checked_once_and_any_other_list_again(node):
     first, second = (node.write_shuffle("s", ROWS, by="k", partitions=4) for _ in range(2))
-    with patch.object(options, "check_readable", wraps=options.check_readable) as check:
+    with patch.object(read_options, "check_readable", wraps=read_options.check_readable) as check:
         rows = [len(node.read_shuffle([first, second], n).read_all()) for n in range(4)]
     assert (sum(rows), check.call_count) == (2 * len(ROWS), 1)
     for handles, partition, message in [

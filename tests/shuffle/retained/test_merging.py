@@ -16,7 +16,7 @@ import laminar
 from laminar.arrow.buffer import blocks, merging, partition_buffer
 from laminar.arrow.buffer.spill import SpillFile
 from laminar.shuffle.retained import output as stored_output
-from laminar.shuffle.retained.options import ReadOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from tests.arrow_memory import reachable_bytes
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import GOSSIP, members, table

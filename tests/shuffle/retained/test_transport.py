@@ -19,7 +19,8 @@ from laminar import (
 from laminar.admin.metrics import METRICS
 from laminar.arrow.codec import BatchDecoder
 from laminar.shuffle.fetch import pool
-from laminar.shuffle.retained.options import ReadOptions, WriteOptions
+from laminar.shuffle.retained.options import WriteOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.retained.server import BlockServer
 from laminar.shuffle.retained.service import RetainedOutputs
 from laminar.testing.certificates import Authority

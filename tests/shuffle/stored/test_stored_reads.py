@@ -22,7 +22,7 @@ from laminar.arrow.buffer import blocks
 from laminar.shuffle.partitioned import bounded_input
 from laminar.shuffle.retained import output as retained_output
 from laminar.shuffle.retained import parts
-from laminar.shuffle.retained.options import ReadOptions
+from laminar.shuffle.retained.read_options import ReadOptions
 from laminar.shuffle.stored import output as stored_output
 from laminar.shuffle.stored import upload
 from tests.arrow_memory import reachable_bytes
@@ -245,8 +245,7 @@ async def test_an_output_outlives_its_node_and_is_read_with_retained_ones(tmp_pa
         assert b.statistics().retained.store.read_requests == 2
         without_node = await anyio.to_thread.run_sync(laminar.read_shuffle, outputs)
         assert await anyio.to_thread.run_sync(without_node.read_all) == table(300)
-        with pytest.raises(laminar.ConfigError, match="would be duplicated"):
-            b.read_shuffle([stored[1], retained])
+        assert await b.read_shuffle([retained, stored[1]]).read_all() == table(100, 100)
 
 
 @pytest.mark.slow
@@ -265,10 +264,10 @@ def test_paused_readers_stay_within_the_network_memory(tmp_path, opens_all_first
 
 def test_a_handle_of_a_newer_format_is_refused(tmp_path):
     output = laminar.write_shuffle("s", table(1), store=tmp_path)
-    rebuild, (version, *state, (index_version, *index)) = output.__reduce__()
+    rebuild, (version, *state, (index_version, *index), lineage) = output.__reduce__()
     assert (version, index_version) == (4, 1)
     with pytest.raises(laminar.NewerFormatError, match="stored output format version 2"):
-        rebuild(version, *state, (2, *index))
+        rebuild(version, *state, (2, *index), lineage)
 
 
 @pytest.mark.parametrize("store", [None, "", 3, "hdfs://host/x", "s3:/bucket/x"])
