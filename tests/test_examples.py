@@ -41,6 +41,9 @@ tokyo receives words from all nodes
     "partitioned_join.py": r"""
 400,000 items matched an order
 """,
+    "engine.py": r"""
+100,000 rows in order, from \d+ tasks
+""",
     "stored_join.py": r"""
 400,000 items matched an order
 """,
