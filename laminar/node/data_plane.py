@@ -109,7 +109,8 @@ class DataPlane(AsyncOnly):
         Rows are placed as by :meth:`shuffle`: ``by`` key, by ranges, ``spread``, or in the given
         ``partition``, which is one integer, one per row, or a function that returns either for each
         batch. With none of these there is a single partition. A read refuses two outputs with the
-        same ``name`` and ``task``, which are attempts of one task.
+        same ``name`` and ``task``, which are attempts of one task. A retry repeats a ``spread``
+        only if its rows come in the same order; otherwise, run all readers of the task again.
 
         Each call makes a new output; ``name`` groups them for :meth:`drop_shuffle`. With the id of
         a node as ``owner``, the output is freed when that node leaves or restarts, or has been dead
@@ -136,7 +137,10 @@ class DataPlane(AsyncOnly):
         """Read ``partitions``, by default all, of ``outputs`` on any nodes and in any stores.
 
         Rows come in the order of the handles, then of ``partitions``, then of writing. With
-        ``part=(i, n)``, the read has only the ``i``-th of ``n`` equal ranges of these rows.
+        ``part=(i, n)``, the read has only the ``i``-th of ``n`` equal ranges of these rows. Outputs
+        that all have a ``task`` are then ordered by it; others need the same order for all parts.
+        A rewritten output must repeat the order of its rows, or all parts must be read again.
+
         ``outputs`` may include copies of an output, which are read if its holder is gone. Reads
         with ``broadcast`` and equal arguments share one fetch of all rows, and their memory.
 
@@ -159,7 +163,7 @@ class DataPlane(AsyncOnly):
         fetcher = self._require(self._retained).fetcher
         if processes := [output._process for output in as_handle_list(outputs) if output.node]:
             fetcher.declare_dead(processes)
-            await publish_dead(self.kv, cast("Iterable[bytes]", fetcher.dead))
+            await publish_dead(self.kv, cast("Iterable[bytes]", fetcher.reads.dead))
 
     @takes_keywords(OutputKeywords)
     async def copy_output(

@@ -71,9 +71,9 @@ class Node(DataPlane):
             nodes = await node.ready(min_members=3)
             orders = node.exchange("orders", HashPartitioner(["id"], nodes))
 
-    Entering the block binds, joins and publishes the address. Exiting lets running reads finish,
-    flushes pending data and leaves the cluster. If another process takes over the node id, the
-    block is cancelled and raises :class:`~laminar.errors.NodeIdTakenError`.
+    Entering the block binds, joins and publishes the address. Exiting waits for other processes'
+    running reads, flushes pending data and leaves the cluster. If another process takes over the
+    node id, the block is cancelled and raises :class:`~laminar.errors.NodeIdTakenError`.
     """
 
     def __init__(

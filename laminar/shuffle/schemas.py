@@ -36,7 +36,7 @@ DECODED_BYTES_MAX: Final = 16 << 20
 
 
 def common_schema(schemas: Sequence[pa.Schema]) -> pa.Schema:
-    """The schema for rows of all ``schemas``, with the metadata of the first.
+    """The schema for rows of all ``schemas``, with the metadata of the first that has its types.
 
     Columns that have no common type keep the first one, for :meth:`TargetSchema.check` to refuse.
     """
@@ -48,8 +48,17 @@ def common_schema(schemas: Sequence[pa.Schema]) -> pa.Schema:
                 field = theirs.with_name(ours.name) if pat.is_null(ours.type) else ours
                 is_nullable = any(it.nullable or pat.is_null(it.type) for it in (ours, theirs))
                 fields[number] = field.with_type(kind).with_nullable(is_nullable)
-    metadata: Any = schemas[0].metadata
+    # The metadata of pandas names types, to which it would convert the values.
+    kinds = [field.type for field in fields]
+    metadata: Any = next((it for it in schemas if it.types == kinds), schemas[0]).metadata
     return pa.schema(fields, metadata)
+
+
+def without_types(schema: pa.Schema, columns: Sequence[int]) -> pa.Schema:
+    """``schema`` with the null type for ``columns``."""
+    for number in columns:
+        schema = schema.set(number, pa.field(schema.field(number).name, pa.null()))
+    return schema
 
 
 class TargetSchema:
@@ -101,19 +110,21 @@ class TargetSchema:
     def _converted(self, number: int, field: pa.Field[Any], column: Any) -> Any:
         target = self.schema.field(number)
         try:
+            if column.null_count == len(column) and field.type != target.type:
+                column = pa.nulls(len(column), target.type)  # its type is only a library's guess
+            else:
+                self._check_field(number, field)
+                _check_floats(column, target.type)
+                column = cast(column, target.type)
             if column.null_count and not target.nullable:
                 raise pa.ArrowInvalid("it has nulls")
-            if column.null_count == len(column) and field.type != target.type:
-                return pa.nulls(len(column), target.type)  # its type is only a library's guess
-            self._check_field(number, field)
-            _check_floats(column, target.type)
-            return cast(column, target.type)
         except pa.ArrowException as error:
             remedy = "correct it or the schema" if self._is_declared else "pass schema="
             raise SchemaError(
                 f"column {target.name!r} cannot become {target.type}"
                 f"{'' if target.nullable else ' not null'} without a change ({error}): {remedy}"
             ) from error
+        return column
 
 
 def _fits(source: Any, target: Any, converts_values: bool) -> bool:
@@ -146,6 +157,8 @@ def _check_floats(array: Any, kind: Any) -> None:
         return
     for child, field in zip(logical_children(array), children(kind).values(), strict=False):
         _check_floats(child, field.type)
+    if pat.is_decimal(array.type) and pat.is_floating(kind):
+        array = cast(array, pa.float64())
     may_round = pat.is_floating(array.type) or pat.is_integer(array.type)
     if may_round and pat.is_floating(kind):
         restored = array.cast(kind, safe=False).cast(array.type, safe=False)

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.compaction import copied_array
+from laminar.arrow.compaction import with_own_values
 from laminar.partition.equality import equal_values
 from laminar.partition.gather import bitmap_of, buffer_of, compact, gather, null_row, valid_rows
 from laminar.partition.hashing import raw_values
@@ -192,7 +192,7 @@ class TextColumn(FixedColumn):
 
     def set(self, slots: Slots, values: pa.Array[Any]) -> None:
         """See :class:`Column`."""
-        self._set_views(slots, copied_array(values.cast(self._kind)))
+        self._set_views(slots, with_own_values(values.cast(self._kind)))
 
     def _set_views(self, slots: Slots, views: Any) -> None:
         valid = valid_rows(views)

@@ -15,6 +15,7 @@ import pytest
 
 from laminar import BroadcastPartitioner, CustomPartitioner, Data, Exchange, ShuffleConfig
 from laminar.node.settings import read_config
+from laminar.shuffle.retained.fetcher import Fetcher
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.read_options import ReadOptions
 from tests.arrow_memory import retained_bytes
@@ -165,7 +166,8 @@ async def test_a_holder_stays_within_its_budget_with_stalled_readers(world):
     for peer, reader in zip(peers, readers, strict=True):
         await reader.read(ReadOptions.of(small)).read_all()  # so that it has a connection
         world.network.cut("hub", peer, one_way=True)
-    with retained_bytes() as retained:
+    # The tasks of leases are memory of the readers, which are in this process too.
+    with patch.object(Fetcher, "_lease", lambda *_: None), retained_bytes() as retained:
         reads = [reader.read(ReadOptions.of(output)) for reader in readers]
         await anyio.sleep(1)
         assert BUDGET / 6 < retained() < BUDGET * 2 / 3  # with the simulated sockets and readers

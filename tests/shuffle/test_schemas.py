@@ -3,6 +3,7 @@
 import datetime
 import random
 from decimal import Decimal
+from itertools import permutations
 
 import pandas as pd
 import polars as pl
@@ -101,6 +102,22 @@ def test_frames_of_different_libraries_are_read_together(nodes):
         assert pl.DataFrame(nodes[1].read_shuffle(outputs, schema=declared).read_all()).height == 6
 
 
+@pytest.mark.parametrize("order", list(permutations(range(3))))
+def test_pandas_frames_without_values_do_not_decide_a_type(nodes, order):
+    large = pd.array([2**60 + 1], "Int64")
+    frames = [
+        pd.DataFrame({"k": [1], "s": ["x"], "n": large}),
+        pd.DataFrame({"k": [2], "s": [float("nan")], "n": [None]}),
+        pd.DataFrame({"k": [], "s": [], "n": []}),
+    ]
+    outputs = [nodes[0].write_shuffle("s", frames[n], by="k") for n in order]
+    merged = [outputs[0], nodes[0].merge_outputs(outputs[1:])]
+    for handles, schema in (outputs, None), (merged, None), (outputs, pa.table(frames[0]).schema):
+        rows = nodes[1].read_shuffle(handles, schema=schema).read_all().sort_by("k")
+        assert rows.to_pydict() == {"k": [1, 2], "s": ["x", None], "n": [large[0], None]}
+        assert rows.to_pandas()["n"].dtype == large.dtype
+
+
 DAY = datetime.datetime(2024, 1, 1)  # noqa: DTZ001 - the point of the case
 ORDERED = pa.dictionary(pa.int8(), pa.string(), ordered=True)
 CONVERSIONS = [
@@ -114,6 +131,7 @@ CONVERSIONS = [
     (pa.float64(), 1.5, 0.1, pa.float32()),
     (pa.float64(), 1.5, 1e300, pa.float32()),
     (pa.decimal128(9, 3), Decimal("1.5"), Decimal("1.555"), pa.decimal128(9, 2)),
+    (pa.decimal128(9, 3), Decimal("1.5"), Decimal("0.1"), pa.float32()),
     (pa.timestamp("us"), DAY, DAY.replace(microsecond=1), pa.timestamp("ms")),
     (pa.timestamp("us"), DAY, DAY.replace(year=3000), pa.timestamp("ns")),
     (pa.binary(), b"ab", b"abc", pa.binary(2)),
@@ -188,8 +206,10 @@ def test_only_nulls_fit_any_type_but_no_required_column(nodes):
     rows, schema = pa.table({"s": pa.nulls(2, pa.int32())}), pa.schema({"s": pa.string()})
     output = nodes[0].write_shuffle("s", rows, schema=schema)
     assert nodes[1].read_shuffle(output).read_all() == pa.table({"s": [None, None]}, schema)
-    with pytest.raises(SchemaError, match="'s' cannot become string not null"):
-        nodes[0].write_shuffle("s", rows, schema=pa.schema([pa.field("s", pa.string(), False)]))
+    encoded = pa.table({"s": pa.array(["a", None]).dictionary_encode("encode")})
+    for each in rows, encoded:
+        with pytest.raises(SchemaError, match="'s' cannot become string not null"):
+            nodes[0].write_shuffle("s", each, schema=pa.schema([pa.field("s", pa.string(), False)]))
 
 
 @pytest.mark.parametrize("function", ["laminar", "spark"])

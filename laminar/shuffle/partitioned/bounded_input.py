@@ -7,9 +7,9 @@ are immutable and keep little other memory alive. Thread-safe.
 from __future__ import annotations
 
 import sys
-import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from threading import Lock
 from typing import Final, TypeAlias, cast
 
@@ -29,7 +29,8 @@ from laminar.arrow.codec import (
 from laminar.arrow.collector import Collector, wanted_step_bytes
 from laminar.arrow.concatenation import Concatenator
 from laminar.arrow.pandas_index import without_undeclared_index
-from laminar.errors import ConfigError
+from laminar.errors import ConfigError, UnsupportedKeyError
+from laminar.partition.hashing import check_key_type, hash_columns
 from laminar.partition.numbered_partitioner import PartitionNumbers, checked_numbers
 from laminar.shuffle.partitioned.routing import Routing
 from laminar.shuffle.schemas import TargetSchema
@@ -40,6 +41,8 @@ Placing: TypeAlias = PartitionNumbers | Callable[[pa.RecordBatch], PartitionNumb
 
 STEP_BYTES_MAX: Final = 64 << 20
 
+SPREAD_COLUMNS_MAX: Final = 16
+
 PIECE_BYTES: Final = 4 << 20
 """A batch up to this size is never cut, and a step may have it under any memory limit."""
 
@@ -48,8 +51,7 @@ class BoundedInput:
     """The input of the shuffle ``name`` on one node. ``schema`` defaults to that of the rows.
 
     A step has ``partition_bytes`` for each partition, if memory allows. ``are_immutable`` promises
-    that the caller never changes the memory of a batch. Rows that are spread begin at a partition
-    that follows from ``writer``, so that a retry repeats it and small inputs do not share it.
+    that the caller never changes the memory of a batch.
     """
 
     def __init__(
@@ -62,14 +64,13 @@ class BoundedInput:
         *,
         partition_bytes: int = 0,
         are_immutable: bool = False,
-        writer: str | int | None = None,
     ) -> None:
         self.steps: deque[list[pa.RecordBatch]] = deque()
         """Complete steps, oldest first; see :meth:`take`."""
         self._name, self._routing = name, routing
         self._declared = schema
         self._schema = None if schema is None else TargetSchema(schema, is_declared=True)
-        self._next_spread = zlib.crc32(ascii(writer).encode()) if routing.spreads else 0
+        self._next_spread: int | None = None
         self._dictionary_bytes_max = dictionary_bytes_max
         self._partition_bytes, self._are_immutable = partition_bytes, are_immutable
         self._lock = Lock()
@@ -152,9 +153,10 @@ class BoundedInput:
             yield from self._schema.convert(batch)
 
     def _tagged(self, batch: pa.RecordBatch, numbers: Numbers | None, at: int) -> pa.RecordBatch:
-        if self._routing.spreads:
+        if self._routing.spreads and len(batch):
             with self._lock:
-                first, self._next_spread = self._next_spread, self._next_spread + len(batch)
+                first = _spread_start(batch) if self._next_spread is None else self._next_spread
+                self._next_spread = first + len(batch)
             numbers, at = np.arange(first, first + len(batch)) % self._routing.count, 0
         if numbers is not None and numbers.ndim:
             if at + batch.num_rows > len(numbers):
@@ -203,6 +205,16 @@ def _pieces(
         else:
             batches = batches_of(without_undeclared_index(piece, declared))
             yield from (((batch,), not is_pyarrow(piece)) for batch in batches)
+
+
+def _spread_start(batch: pa.RecordBatch) -> int:
+    """A hash of the first row, so that small inputs start apart, and a retry starts alike."""
+    start = 0
+    for column in batch.slice(0, 1).columns[:SPREAD_COLUMNS_MAX]:
+        with suppress(UnsupportedKeyError):  # then the other columns decide
+            check_key_type(column.type, "")
+            start += hash_columns([column]).item() >> 32
+    return start
 
 
 def _count_error(numbers: Numbers, rows: str) -> ConfigError:

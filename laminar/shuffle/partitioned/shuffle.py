@@ -26,6 +26,7 @@ from laminar.errors import (
     ClosedError,
     ConfigError,
     LaminarError,
+    PartitionerMismatchError,
     SchemaError,
     SpillError,
 )
@@ -91,9 +92,8 @@ class PartitionedShuffle(AsyncOnly):
         self._exchange._output.fails_with_peers = True
         self.name = self._exchange.name
         dictionary_bytes_max = self._exchange._sender.config.max_frame_bytes // 4
-        limit_bytes = self.pool.memory_limit_bytes
         self._input = BoundedInput(
-            self.name, routing, schema, limit_bytes, dictionary_bytes_max, writer=node
+            self.name, routing, schema, self.pool.memory_limit_bytes, dictionary_bytes_max
         )
         self._split: deque[tuple[pa.RecordBatch, Parts]] = deque()
         self._splitting = Lock()
@@ -239,6 +239,8 @@ class PartitionedShuffle(AsyncOnly):
         Raises :class:`~laminar.errors.PartitionerMismatchError` unless they are co-partitioned.
         """
         inputs = (self, *others)
+        if others and self._routing.spreads:
+            raise PartitionerMismatchError(f"shuffle {self.name!r} is spread: give it by=")
         agreement = Agreement(self.name, self.name, self._routing.partitioner, sends=False)
         for shuffle in inputs:
             for fingerprint in shuffle._routing.fingerprints(shuffle._result().target.schema):

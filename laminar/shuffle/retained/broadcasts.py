@@ -16,6 +16,7 @@ import anyio
 import pyarrow as pa
 
 from laminar.arrow.codec import Piece, size_of
+from laminar.arrow.compaction import roots_of, unpin
 from laminar.errors import LaminarError
 from laminar.shuffle.retained.read_options import ReadOptions
 
@@ -69,12 +70,18 @@ class Broadcasts:
     async def _read(self, broadcast: _Broadcast, options: ReadOptions) -> list[Piece] | None:
         if not self._make_room():
             return None
-        rows, size_bytes = [], 0
+        rows: list[Piece] = []
+        held: dict[int, int] = {}
+        size_bytes = 0
         async with self._open_reader(options._replace(is_broadcast=False)) as batches:
             async for batch in batches:
-                rows.append(piece := Piece(batch, size_of(batch)))
-                if (size_bytes := size_bytes + piece.size) > broadcast.size_bytes:
-                    broadcast.size_bytes = size_bytes  # a conversion can enlarge the rows
+                rows.append(Piece(own := unpin(batch), size_of(own)))
+                # A batch keeps its whole block in memory, and a conversion can enlarge it.
+                roots = roots_of(buffer for column in own.columns for buffer in column.buffers())
+                size_bytes += sum(size for address, size in roots.items() if address not in held)
+                held |= roots
+                if size_bytes > broadcast.size_bytes:
+                    broadcast.size_bytes = size_bytes
                     if not self._make_room():
                         return None
         return rows

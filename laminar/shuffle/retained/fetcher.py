@@ -36,7 +36,6 @@ from laminar.shuffle.fetch.call import Holder, Post
 from laminar.shuffle.fetch.connection import Connection
 from laminar.shuffle.fetch.holders import GONE, HolderLostError, Holders
 from laminar.shuffle.fetch.leases import Leases
-from laminar.shuffle.fetch.membership import ABSENT_NODES_MAX
 from laminar.shuffle.fetch.thread_calls import ThreadCalls
 from laminar.shuffle.network_memory import NetworkMemory
 from laminar.shuffle.offload import in_thread
@@ -45,6 +44,7 @@ from laminar.shuffle.retained.decoder import HOLDER_OF, RowDecoder, Rows, undeco
 from laminar.shuffle.retained.fetch import Fetch
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.shuffle.retained.losses import combined, output_lost_error, reasons_of, without_copied
+from laminar.shuffle.retained.open_reads import OpenReads
 from laminar.shuffle.retained.parts import PARTS_AHEAD, Losses, Part, group_into_requests
 from laminar.shuffle.retained.read import Read
 from laminar.shuffle.retained.read_ahead import ReadAhead
@@ -61,8 +61,6 @@ HEADERS_KEPT_S: Final = 60.0
 LOSS_CHECK_TIMEOUT_S: Final = 0.5
 STORE_CHECK_TIMEOUT_S: Final = 10.0
 """How long a read with a lost output waits for the next answer about its other outputs."""
-
-DECLARED_DEAD: Final = "its holder was declared dead"
 
 CACHED_SCHEMAS_MAX: Final = 4
 """Inspecting a schema takes longer than a small read, and a join alternates between schemas."""
@@ -107,16 +105,11 @@ class Fetcher:
         self._decoders: deque[RowDecoder] = deque(maxlen=CACHED_SCHEMAS_MAX)
         self._read_ahead = ReadAhead(self._budget_bytes // 2)
         self._read_ahead_lock = Lock()
-        self._reads: set[weakref.ref[Read]] = set()
-        """The reads that may use memory. An abandoned one drops out."""
+        self.reads = OpenReads()
+        holders.on_doubt = self.reads.doubt
         self._in_threads = ThreadCalls(holders.pools, self._start, self._fetch)
-        self._leases = Leases(holders, self._leased_holders, self._start)
+        self._leases = Leases(holders, self.reads.leased_holders, self._start)
         self.broadcasts = Broadcasts(config.broadcast_memory_bytes, self.reader)
-        self.dead: Losses = {}
-        """The processes that were declared dead, oldest first. A change replaces the dict."""
-        self._doubts: Losses = {}
-        """These, and the holders that have lately failed. Reads prefer other copies."""
-        holders.on_doubt = self._doubt
         self._download_threads: WeakValueDictionary[str, anyio.CapacityLimiter]
         self._download_threads = WeakValueDictionary()
         """By store, so that the outage of one does not delay the reads of another."""
@@ -143,14 +136,14 @@ class Fetcher:
             decoder = decoder._replace(target=options.target)
         selection = options.outputs, options.copies, options.wanted, options.rows
         read, free_bytes = Read(*selection, decoder, prefetch_bytes, post), self._free_bytes()
-        self._reads.add(weakref.ref(read, self._reads.discard))
+        self.reads.add(read)
         if options.is_broadcast and options.outputs:
             read.later_parts, read.has_news = None, False
             read.add([part := Part(options.outputs, [], is_requested=True)])
             self._spawn(post, self._share, part, options)
             return read
         if read.has_news:
-            read.choose_copies(self._doubts)
+            read.choose_copies(self.reads.doubts)
         try:
             if not self._take_read_ahead(read, options, free_bytes):
                 self._request(read, read.to_request(free_bytes, self._budget_bytes))
@@ -166,11 +159,13 @@ class Fetcher:
         return ShuffleReader(self, self.open(options))
 
     def _lease(self, read: Read, options: ReadOptions) -> None:
-        """An output with a copy needs no lease."""
+        """Of several copies, the last must wait, unless one is here or in a store."""
         holders: Iterable[Holder] = options.holders
+        always_there = "", self._store.node
         if options.copies:
-            holders = (group[0]._holder for group in options.copies if len(group) == 1)
-        read.leased = {it for it in holders if it.node not in ("", self._store.node)}
+            exposed = (it for it in options.copies if all(c.node not in always_there for c in it))
+            holders = (group[-1]._holder for group in exposed)
+        read.leased = {holder for holder in holders if holder.node not in always_there}
         if read.leased:
             self._spawn(read.post, self._leases.take, read.leased)
 
@@ -209,7 +204,7 @@ class Fetcher:
         """
         while read.failure is None and not read.lost:
             if read.has_news:
-                read.choose_copies(self._doubts)
+                read.choose_copies(self.reads.doubts)
             elif read.take():
                 if read.later_parts is not None:
                     self._request(read, read.to_request(self._free_bytes(), self._budget_bytes))
@@ -223,7 +218,7 @@ class Fetcher:
                 free_bytes = self._free_bytes()
                 self._request(read, read.to_request(free_bytes, self._budget_bytes, waits=True))
             elif read.failure is None:  # again, because a failure also empties the read
-                self._reads.discard(weakref.ref(read))
+                self.reads.remove(read)
                 return False
         return None
 
@@ -244,11 +239,8 @@ class Fetcher:
 
     def _free_bytes(self) -> int:
         used_bytes = self._read_ahead.reserved_bytes
-        for reference in self._reads.copy():
-            if (read := reference()) is None or read.failure is not None:
-                self._reads.discard(reference)
-            else:
-                used_bytes += read.reserved_bytes + read.delivered_bytes
+        for read in self.reads:
+            used_bytes += read.reserved_bytes + read.delivered_bytes
         return self._budget_bytes - used_bytes
 
     def _is_local(self, part: Part) -> bool:
@@ -271,7 +263,7 @@ class Fetcher:
             part.is_requested = True
             if part.outputs[0]._index is not None:
                 self._spawn(post, self._download, part)
-            elif not (self._is_local(part) or (self.dead and part.lose(self.dead))):
+            elif not (self._is_local(part) or (self.reads.dead and part.lose(self.reads.dead))):
                 remote.append(part)
         request_bytes = self._budget_bytes // (2 * PARTS_AHEAD)
         groups = [remote]
@@ -329,39 +321,10 @@ class Fetcher:
                 self._lease(read, options)
             part.resolve(list(rows or ()), 0, {})
 
-    def _open_reads(self) -> list[Read]:
-        reads = (reference() for reference in self._reads.copy())
-        return [read for read in reads if read is not None and read.failure is None]
-
-    def _leased_holders(self) -> set[Holder]:
-        return {
-            holder
-            for read in self._open_reads()
-            if read.later_parts or any(part.rows for part in read.parts.copy())
-            for holder in read.leased
-        }
-
-    def _doubt(self, holder: Holder, *, is_doubtful: bool) -> None:
-        if not is_doubtful:
-            self._doubts.pop(holder, None)
-        elif holder not in self._doubts:
-            self._doubts = _latest(self._doubts | {holder: "it has failed"})
-            for read in self._open_reads():
-                if read.copies and all(part.pieces for part in read.parts.copy()):
-                    read.has_news = True
-                    read.wake()
-
     def declare_dead(self, processes: Iterable[bytes]) -> None:
-        """Count the outputs of these processes as lost, also in the reads that wait for them."""
-        new: Losses = {token: DECLARED_DEAD for token in processes if token not in self.dead}
-        if not new:
-            return
-        self.dead, self._doubts = _latest(self.dead | new), _latest(self._doubts | new)
+        """Count the outputs of these processes as lost, in running and in later reads."""
         self._read_ahead.clear()
-        for read in self._open_reads():
-            for part in read.parts.copy():
-                if not self._is_local(part):
-                    part.lose(new)
+        self.reads.declare_dead(processes)
 
     async def _download(self, part: Part) -> None:
         (output,) = part.outputs
@@ -405,7 +368,7 @@ class Fetcher:
     async def _find_losses(
         self, read: Read, timeout_s: float, is_ended: Callable[[], bool]
     ) -> dict[ShuffleOutput, str]:
-        check = _LossCheck(self.dead | read.lost)
+        check = _LossCheck(self.reads.dead | read.lost)
         known = reasons_of(read.outputs, check.lost)
         parts = [Part.existence_check(output) for output in read.outputs if output not in known]
         remote = []
@@ -448,7 +411,7 @@ class Fetcher:
                 self._in_threads.take_over()  # in case that an interrupt has kept it from starting
                 self._read_ahead.expire()
                 self.broadcasts.expire(self.holders.tick_s)
-                self._idle_s = 0.0 if self._reads else self._idle_s + self.holders.tick_s
+                self._idle_s = 0.0 if self.reads else self._idle_s + self.holders.tick_s
                 if self._idle_s >= HEADERS_KEPT_S:
                     self.header_cache.clear()
         finally:
@@ -457,7 +420,7 @@ class Fetcher:
     def close(self) -> None:
         """Fail the reads in progress, and refuse new reads. Idempotent."""
         self._closed = True
-        for read in self._open_reads():
+        for read in self.reads:
             if read.parts or read.later_parts:
                 read.fail(self._closed_error())
         self._in_threads.close()
@@ -470,7 +433,3 @@ class Fetcher:
         if not self._store.node:
             return ClosedError("the program is exiting: read before its main thread ends")
         return ClosedError(f"node {self._store.node} is closed: read inside its with block")
-
-
-def _latest(losses: Losses) -> Losses:
-    return dict(list(losses.items())[-ABSENT_NODES_MAX:])

@@ -20,7 +20,7 @@ import pyarrow as pa
 from laminar.arrow.buffer.segments import Numbers, narrowed
 from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError
 from laminar.model import NodeId
-from laminar.partition.fingerprint import agree
+from laminar.partition.fingerprint import agree, describes_key_type
 from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.origins import Origins
@@ -31,7 +31,7 @@ ALL_ROWS: Final = range(sys.maxsize)
 
 HANDLE_VERSION: Final = 4
 """Version 2 adds the sources of a merge and the owner, 3 the index of a stored output, and 4 the
-holder's address and cluster, and the lineage."""
+holder's address and cluster, the lineage and the columns without values."""
 
 NO_PARTITIONS: Final = np.empty(0, np.uint8)
 
@@ -52,6 +52,8 @@ class Layout(NamedTuple):
     """The indices of the key columns in the schema."""
     fingerprint: tuple[tuple[str, str], ...]
     """The (setting, value) pairs that determine the partition of a key."""
+    null_columns: tuple[int, ...] = ()
+    """The columns in which this output has no value, so that their types do not matter."""
 
 
 class Location(NamedTuple):
@@ -224,7 +226,8 @@ class ShuffleOutput:
 
         The two sides of a partition-wise join must pass this check.
         """
-        common_fingerprint([self, other])
+        if ("kind", "spread") in common_fingerprint([self, other]):
+            raise PartitionerMismatchError(f"{self} and {other} are spread: write them with by=")
 
     def _size_of(self, rows: Numbers, sizes: Numbers) -> int:
         return int(sizes.sum()) + (self._location.header_bytes if rows.any() else 0)
@@ -454,11 +457,17 @@ def as_handle_list(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[Shu
     return handles
 
 
-def common_fingerprint(outputs: Iterable[ShuffleOutput]) -> tuple[tuple[str, str], ...]:
-    """The settings of all ``outputs``. A key of only nulls lacks some, and so matches any."""
+def common_fingerprint(
+    outputs: Iterable[ShuffleOutput], *, of_rows: bool = False
+) -> tuple[tuple[str, str], ...]:
+    """The settings of all ``outputs``. For those ``of_rows``, keys without values have no type."""
     found: dict[str, tuple[str, ShuffleOutput]] = {}
     for output in outputs:
-        for setting, value in output._layout.fingerprint:
+        layout = output._layout
+        is_untyped = of_rows and set(layout.key_positions) <= set(layout.null_columns)
+        for setting, value in layout.fingerprint:
+            if is_untyped and describes_key_type(setting):
+                continue
             first_value, first = found.setdefault(setting, (value, output))
             if not agree(setting, first_value, value):
                 raise mismatch_error(setting, first, first_value, output, value)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence, Set
 from operator import is_
-from typing import NamedTuple, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
@@ -25,7 +25,7 @@ from laminar.shuffle.retained.handle import (
     mismatch_error,
     validate_partitions,
 )
-from laminar.shuffle.schemas import TargetSchema, common_schema
+from laminar.shuffle.schemas import TargetSchema, common_schema, without_types
 from laminar.shuffle.stored.client import with_credentials
 from laminar.storage.store_paths import StorePath
 
@@ -78,11 +78,14 @@ class ReadOptions(NamedTuple):
         is_own = schema is None and checked.target is None
         schema = handles[0].schema if is_own else checked.read_schema
         copies = [[handles[position] for position in group] for group in checked.groups]
-        if copies:
+        rows = ALL_ROWS
+        if part is not None:
+            is_ordered = not isinstance(outputs, Set) and _are_adjacent(checked.groups)
+            groups = _in_order_of_parts(copies or [[it] for it in handles], is_ordered=is_ordered)
+            copies, handles = groups if copies else [], [group[0] for group in groups]
+            rows = _rows_of_part(handles, wanted, part)
+        elif copies:
             handles = [group[0] for group in copies]
-        if part is not None and isinstance(outputs, Set):
-            raise ConfigError("the parts of a read need one order of the outputs: pass a list")
-        rows = ALL_ROWS if part is None else _rows_of_part(handles, wanted, part)
         facts = checked.encoded, checked.holders, checked.is_whole, checked.target
         return cls(handles, wanted, schema, *facts, copies, rows, broadcast)
 
@@ -96,13 +99,37 @@ class ReadOptions(NamedTuple):
         return outputs, _numbers(self.wanted), self.rows, self.encoded_schema
 
     def size_bytes(self) -> int:
-        """The size of the wanted partitions, with their dictionaries."""
-        sizes = (it._size_of(*it._partition_stats(self.wanted)[1:]) for it in self.outputs)
-        return sum(sizes)
+        """About the size of the rows, with their dictionaries."""
+        stats = [(it, *it._partition_stats(self.wanted)[1:]) for it in self.outputs]
+        share = len(self.rows) / max(1, sum(int(rows.sum()) for _, rows, _ in stats))
+        return int(min(1, share) * sum(it._size_of(rows, sizes) for it, rows, sizes in stats))
 
 
 def _numbers(partitions: Numbers | None) -> bytes | None:
     return None if partitions is None else partitions.astype(np.int64).tobytes()
+
+
+def _are_adjacent(groups: list[list[int]]) -> bool:
+    return all(group[-1] - group[0] == len(group) - 1 for group in groups)
+
+
+def _in_order_of_parts(
+    groups: list[list[ShuffleOutput]], *, is_ordered: bool
+) -> list[list[ShuffleOutput]]:
+    """All parts of a read need one order, also after handles were replaced or removed."""
+
+    def task_of(group: list[ShuffleOutput]) -> tuple[Any, ...]:
+        _, name, task = group[0]._lineage.tasks[0]
+        return name, isinstance(task, str), task, _numbers(group[0]._selected) or b""
+
+    if all(group[0]._lineage.tasks for group in groups):
+        return sorted(groups, key=task_of)
+    if not is_ordered:
+        raise ConfigError(
+            "the parts of a read need one order of the outputs: pass a list that has each copy "
+            "beside its output, or write them with task="
+        )
+    return groups
 
 
 def _rows_of_part(
@@ -170,12 +197,14 @@ def _conversion(outputs: list[ShuffleOutput], declared: pa.Schema | None) -> Tar
 
     Raises ``PartitionerMismatchError`` and ``SchemaError``.
     """
-    common_fingerprint(outputs)
+    common_fingerprint(outputs, of_rows=True)
     schemas = [output.schema for output in outputs]
     schema = schemas[0] if declared is None else declared
     converts = not all(map(schema.equals, schemas))
-    if converts and declared is None:
-        schema = common_schema(schemas)
+    if converts:
+        first = schemas[0]
+        schemas = list(map(without_types, schemas, (it._layout.null_columns for it in outputs)))
+        schema = common_schema([*schemas, first]) if declared is None else declared
     target = TargetSchema(schema, is_declared=declared is not None)
     first_by_shuffle: dict[str, tuple[ShuffleOutput, list[int]]] = {}
     for output, own in zip(outputs, schemas, strict=True):
@@ -184,10 +213,10 @@ def _conversion(outputs: list[ShuffleOutput], declared: pa.Schema | None) -> Tar
         except SchemaError as error:
             raise SchemaError(f"{output} has another schema than the read: {error}") from None
         keys = list(map(target.positions_in(own).index, output._layout.key_positions))
-        first, first_keys = first_by_shuffle.setdefault(output.name, (output, keys))
-        if keys != first_keys:
-            first_names, names = ([schema.names[key] for key in it] for it in (first_keys, keys))
-            raise mismatch_error("the key columns", first, first_names, output, names)
+        model, model_keys = first_by_shuffle.setdefault(output.name, (output, keys))
+        if keys != model_keys:
+            model_names, names = ([schema.names[key] for key in it] for it in (model_keys, keys))
+            raise mismatch_error("the key columns", model, model_names, output, names)
     return target if converts else None
 
 

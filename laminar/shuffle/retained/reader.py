@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import Protocol, Self
 
 import anyio
 import pyarrow as pa
@@ -15,8 +15,18 @@ from laminar.shuffle.retained.read import Read
 from laminar.support.async_only import AsyncOnly
 from laminar.support.time_slice import TimeSlice
 
-if TYPE_CHECKING:
-    from laminar.shuffle.retained.fetcher import Fetcher
+
+class Source(Protocol):
+    """What a reader needs of the fetcher, which itself has readers for broadcasts."""
+
+    def take(self, read: Read) -> bool | None:
+        """Deliver the next rows; ``False`` at the end, and ``None`` if ``read`` has to wait."""
+
+    async def fail_with_losses(self, read: Read) -> None:
+        """Fail ``read`` with all its lost outputs."""
+
+    async def with_losses_of(self, read: Read, error: OutputLostError) -> OutputLostError:
+        """Add the lost outputs of ``read`` to ``error``."""
 
 
 class ShuffleReader(AsyncOnly):
@@ -28,7 +38,7 @@ class ShuffleReader(AsyncOnly):
     one task at a time may use a reader.
     """
 
-    def __init__(self, fetcher: Fetcher, read: Read) -> None:
+    def __init__(self, fetcher: Source, read: Read) -> None:
         self.schema = read.decoder.schema
         """The schema of the rows."""
         self._fetcher = fetcher

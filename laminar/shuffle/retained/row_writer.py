@@ -6,7 +6,7 @@ output's buffer sorts each step by partition, and encodes a run whenever it has 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import pyarrow as pa
 
@@ -38,9 +38,9 @@ class RowWriter:
             output.pool.memory_limit_bytes,
             partition_bytes=hints.block_bytes,
             are_immutable=hints.are_immutable,
-            writer=next((task for _, _, task in output.lineage.tasks), None),
         )
         self._run_bytes = run_bytes(output.pool)
+        self._null_columns: Sequence[int] = ()
 
     def write(self, rows: Rows, partition: Placing | None) -> Iterator[bool]:
         """Add ``rows`` piece by piece. After each piece, yield whether a step was due."""
@@ -78,6 +78,7 @@ class RowWriter:
             key_positions=tuple(self._routing.key_positions(schema)),
             schema=schema.serialize().to_pybytes(),
             fingerprint=tuple(fingerprint.items()),
+            null_columns=tuple(self._null_columns),
         )
 
     def _store_steps(self) -> None:
@@ -87,16 +88,21 @@ class RowWriter:
             for batch in self._input.take():
                 buffer = self._output.buffer or self._open_buffer(batch.schema)
                 if batch.num_rows:
+                    self._note_values(batch)
                     borrowed = not self._input.may_keep(batch)
                     step_bytes = buffer._add_rows(*self._routing.incoming(batch), borrowed=borrowed)
                     # A run is complete when another step like this one would not fit. Two
                     # large steps in one run would have to be sorted a second time.
                     self._output.seal(buffer, max(1, self._run_bytes - step_bytes))
 
+    def _note_values(self, batch: pa.RecordBatch) -> None:
+        rows = batch.num_rows
+        self._null_columns = [n for n in self._null_columns if batch.column(n).null_count == rows]
+
     def _open_buffer(self, schema: pa.Schema) -> PartitionBuffer:
         self._routing.partitioner.check(schema)
         stored_schema = without_row_labels(self._routing.row_schema(schema))
-        buffer = self._output.open(stored_schema)
+        buffer, self._null_columns = self._output.open(stored_schema), range(len(stored_schema))
         if self._hints.neighbours > 1:
             buffer._read_share = self._hints.neighbours / self._routing.count
         return buffer

@@ -28,14 +28,8 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
-from laminar.shuffle.retained.handle import (
-    Lineage,
-    Location,
-    ShuffleOutput,
-    as_handle_list,
-    common_fingerprint,
-)
-from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
+from laminar.shuffle.retained.handle import Lineage, Location, ShuffleOutput, as_handle_list
+from laminar.shuffle.retained.merge import Merge, common_owner, common_selection, merged_layout
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.output import Output, run_bytes
 from laminar.shuffle.retained.owners import Owners
@@ -210,8 +204,7 @@ class RetainedOutputs:
         read = ReadOptions.of(sources)  # also checks that they can be read together
         if read.copies:
             raise ConfigError("some of the outputs to merge are copies of others: pass one of each")
-        schema, fingerprint = read.schema, common_fingerprint(sources)
-        layout = sources[0]._layout._replace(schema=read.encoded_schema, fingerprint=fingerprint)
+        schema, layout = read.schema, merged_layout(sources, read.encoded_schema)
         selected = common_selection(sources)
         if options.owner is None and options.store is None:
             options = options._replace(owner=common_owner(sources))
@@ -329,11 +322,13 @@ class RetainedOutputs:
         """Free ``outputs`` wherever they are; see :meth:`laminar.Node.drop_outputs`."""
         stored = [output for output in outputs if not output.node]
         check_readable(stored, None)  # the sources of a handle lack the names of the objects
+        for name in {output.name for output in outputs}:
+            self.fetcher.broadcasts.drop(name)
         remote = []
         for output in outputs:
             if self.store.is_holder_of(output):
                 await clean_up(partial(self.store.drop, output._location.id), self._drop_limiter)
-            elif output.node and output._process not in self.fetcher.dead:
+            elif output.node and output._process not in self.fetcher.reads.dead:
                 remote.append(output)
         if stored:
             await until_cancelled(partial(delete_outputs, stored))

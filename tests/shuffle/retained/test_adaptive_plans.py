@@ -12,6 +12,7 @@ import pytest
 import laminar
 from laminar import ConfigError, OutputLostError
 from laminar.shuffle.retained import broadcasts
+from tests.arrow_memory import reachable_bytes
 from tests.node.clusters import cluster
 from tests.shuffle.retained.nodes import member, members, table
 from tests.wiring import limited
@@ -59,13 +60,27 @@ def test_the_parts_of_a_merged_partition_fetch_each_byte_about_once(nodes, tmp_p
     a.drop_shuffle("hot")
 
 
+def test_the_parts_of_named_tasks_do_not_depend_on_the_order_of_the_handles(nodes):
+    rng, (a, b) = random.Random(0), nodes
+    outputs = [a.write_shuffle("s", table(10, 10 * task), task=task) for task in range(4)]
+    groups = [[output, b.copy_output(output)] for output in outputs]
+    parts = []
+    for index in range(7):
+        handles = [it for group in groups for it in rng.sample(group, rng.randint(1, 2))]
+        rng.shuffle(handles)
+        parts.append(b.read_shuffle(handles, part=(index, 7)).read_all())
+    assert pa.concat_tables(parts) == table(40)
+
+
 def test_an_invalid_part_is_refused(nodes):
     output = nodes[0].write_shuffle("s", table(5))
     for part in (2, 2), (-1, 2), (0, 0), (1,), 1, (0.5, 2):
         with pytest.raises(ConfigError, match="part must be"):
             nodes[0].read_shuffle(output, part=part)
-    with pytest.raises(ConfigError, match="pass a list"):
-        nodes[0].read_shuffle({output}, part=(0, 2))
+    other, copy = nodes[0].write_shuffle("s", table(5)), nodes[1].copy_output(output)
+    for outputs in {output, other}, [output, other, copy]:
+        with pytest.raises(ConfigError, match="pass a list"):
+            nodes[0].read_shuffle(outputs, part=(0, 2))
 
 
 def broadcast(node, outputs, **options):
@@ -123,11 +138,20 @@ def test_broadcasts_stay_within_their_memory():
         assert [is_fetched(small[n]) for n in (0, 1, 0, 2, 0, 1)] == [1, 1, 0, 1, 0, 1]
         large = a.write_shuffle("s", table(50_000))
         assert [is_fetched(it) for it in (large, large, small[0])] == [1, 1, 0]
+        assert [is_fetched(large, part=(0, 10)) for _ in range(2)] == [1, 0]
         encoded = pa.table({"text": pa.array(["x" * 1000] * 1000).dictionary_encode()})
         output, plain = a.write_shuffle("s", encoded), pa.schema({"text": pa.string()})
         assert is_fetched(output, schema=plain)
         shared.expire(broadcasts.IDLE_S)
         assert is_fetched(small[0])
+
+
+def test_a_small_broadcast_does_not_keep_the_block_that_it_shares(tmp_path):
+    with member("a", broadcast_memory_bytes=1 << 20) as node:
+        output = node.write_shuffle("s", table(50_000), by="id", partitions=128, store=tmp_path)
+        before = reachable_bytes()
+        assert sum(len(broadcast(node, output, partitions=n)) for n in range(128)) == 50_000
+        assert reachable_bytes() - before < 1.5 * (1 << 20)
 
 
 @limited
@@ -178,16 +202,21 @@ def test_the_size_of_an_output_counts_each_dictionary_once(nodes, tmp_path, plac
 
 
 def test_spread_rows_are_even_and_a_retry_repeats_them(nodes):
-    def partitions_of(rows, task):
-        output = nodes[0].write_shuffle("s", rows, spread=True, partitions=7, task=task)
+    def write(rows):
+        return nodes[0].write_shuffle("s", rows, spread=True, partitions=7)
+
+    def partitions_of(output):
         return [nodes[0].read_shuffle(output, n).read_all()["id"].to_pylist() for n in range(7)]
 
-    whole = partitions_of(table(100), 1)
+    whole = partitions_of(write(table(100)))
     assert sorted(n for part in whole for n in part) == list(range(100))
     assert sorted(map(len, whole)) == [14] * 5 + [15] * 2
-    assert partitions_of(table(100).to_batches(3), 1) == whole
-    firsts = Counter(partitions_of(table(1), task).index([0]) for task in range(70))
-    assert max(firsts.values()) < 20
+    assert partitions_of(write([table(0), *table(100).to_batches(3)])) == whole
+    maps = pa.array([[("k", 1)]], pa.map_(pa.string(), pa.int8()))
+    small = [write(table(1, task).append_column("unhashable", maps)) for task in range(70)]
+    assert max(sum((output.partition_rows for output in small), Counter()).values()) < 20
+    with pytest.raises(laminar.PartitionerMismatchError, match="are spread"):
+        small[0].check_copartitioned(small[1])
 
 
 def test_a_shuffle_spreads_rows_and_compresses_its_spills(tmp_path):

@@ -34,7 +34,7 @@ def test_a_read_has_each_row_once_while_any_copy_is_left(tmp_path, seed):
         groups = []
         for task in range(3):
             rows = table(30_000, 30_000 * task)
-            output = rng.choice(nodes).write_shuffle("s", rows, by="id", partitions=4)
+            output = rng.choice(nodes).write_shuffle("s", rows, by="id", partitions=4, task=task)
             copy = rng.choice(nodes).copy_output(output, memory_limit=0)
             groups.append(rng.sample([output, copy, nodes[0].copy_output(copy, store=tmp_path)], 3))
         wanted, part = rng.sample(range(4), 3), rng.choice([None, (1, 2)])
@@ -110,6 +110,16 @@ def test_a_closing_holder_waits_for_a_paused_read_that_has_not_reached_it():
         with pytest.raises(TimeoutError):
             closed.result(0.5)
         assert reader.read_all() == pa.concat_tables([ROWS, ROWS])
+        closed.result(60)
+
+
+def test_the_holder_of_the_last_copy_waits_if_all_close():
+    with member("a", **SMALL) as a, closing_holder(a, **PATIENT) as (output, close):
+        with member("b", a.local_addr, **PATIENT) as b:
+            reader = a.read_shuffle([b.copy_output(output), output])
+            first = reader.read_next_batch()
+        closed = close()
+        assert rest_of(reader, first) == ROWS
         closed.result(60)
 
 

@@ -28,7 +28,7 @@ def test_a_read_that_is_abandoned_while_its_holder_is_unreachable_is_freed():
             output._holder = Holder("dead", "dead:1")
             node.read(ReadOptions.of(output))
             await anyio.sleep(2 * ShuffleConfig().reconnect_timeout_s)
-            assert not node.fetcher._reads
+            assert not node.fetcher.reads
             assert not node.fetcher.holders._running
 
     simulate(0, scenario)
