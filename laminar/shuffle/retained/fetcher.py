@@ -238,10 +238,7 @@ class Fetcher:
         return True
 
     def _free_bytes(self) -> int:
-        used_bytes = self._read_ahead.reserved_bytes
-        for read in self.reads:
-            used_bytes += read.reserved_bytes + read.delivered_bytes
-        return self._budget_bytes - used_bytes
+        return self._budget_bytes - self._read_ahead.reserved_bytes - self.reads.used_bytes()
 
     def _is_local(self, part: Part) -> bool:
         return self._store.is_holder_of(part.outputs[0])

@@ -36,11 +36,18 @@ class OpenReads:
         return bool(self._references)
 
     def __iter__(self) -> Iterator[Read]:
+        reads = (reference() for reference in self._references.copy())
+        return (read for read in reads if read is not None and read.failure is None)
+
+    def used_bytes(self) -> int:
+        """The memory of the rows that are requested and not yet yielded."""
+        used_bytes = 0
         for reference in self._references.copy():
             if (read := reference()) is None or read.failure is not None:
                 self._references.discard(reference)
             else:
-                yield read
+                used_bytes += read.reserved_bytes + read.delivered_bytes
+        return used_bytes
 
     def leased_holders(self) -> set[Holder]:
         """The holders that the reads which still lack rows have asked to wait."""

@@ -16,6 +16,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Set
 from copy import copy
+from itertools import chain
 from types import NoneType
 from typing import cast
 
@@ -48,9 +49,9 @@ class Read:
     ) -> None:
         self.sources = outputs
         """The outputs from which the rows are fetched."""
-        self.outputs = [output for group in copies for output in group] or outputs
+        self.outputs = list(chain.from_iterable(copies)) if copies else outputs
         """The outputs among which an error names the lost ones."""
-        self.copies = [group.copy() for group in copies]
+        self.copies = list(map(list.copy, copies)) if copies else copies
         """The handles with the rows of each output, if any has several. The first is in use."""
         self.has_news = bool(self.copies)
         """Whether :meth:`choose_copies` is due."""
@@ -83,8 +84,10 @@ class Read:
 
     def remaining_parts(self) -> Iterator[Part]:
         """Plan the rows that are not yet decoded."""
-        rows, source_of = self._rows[self._decoded_rows :], self.decoder.source_of
-        return split_into_parts(self.sources, self._wanted, rows, self._size, source_of)
+        rows = self._rows[self._decoded_rows :] if self._decoded_rows else self._rows
+        return split_into_parts(
+            self.sources, self._wanted, rows, self._size, self.decoder.source_of
+        )
 
     def choose_copies(self, doubts: Losses) -> None:
         """Avoid outputs that are lost or in doubt. Set :attr:`lost` if a needed one has no copy."""

@@ -77,21 +77,21 @@ class ReadOptions(NamedTuple):
             checked = _check(handles, wanted, schema)
         is_own = schema is None and checked.target is None
         schema = handles[0].schema if is_own else checked.read_schema
-        copies = [[handles[position] for position in group] for group in checked.groups]
-        rows = ALL_ROWS
+        rows, positions = ALL_ROWS, checked.groups
+        copies = [[handles[at] for at in group] for group in positions] if positions else []
         if part is not None:
-            is_ordered = not isinstance(outputs, Set) and _are_adjacent(checked.groups)
+            is_ordered = not isinstance(outputs, Set) and _are_adjacent(positions)
             groups = _in_order_of_parts(copies or [[it] for it in handles], is_ordered=is_ordered)
             copies, handles = groups if copies else [], [group[0] for group in groups]
             rows = _rows_of_part(handles, wanted, part)
         elif copies:
             handles = [group[0] for group in copies]
         facts = checked.encoded, checked.holders, checked.is_whole, checked.target
-        return cls(handles, wanted, schema, *facts, copies, rows, broadcast)
+        return tuple.__new__(cls, (handles, wanted, schema, *facts, copies, rows, broadcast))
 
     def all_outputs(self) -> list[ShuffleOutput]:
         """The outputs and their copies."""
-        return [copy for group in self.copies for copy in group] or self.outputs
+        return [it for group in self.copies for it in group] if self.copies else self.outputs
 
     def identity(self) -> Hashable:
         """A key that is equal for reads of the same rows, in the same schema."""
