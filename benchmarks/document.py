@@ -57,6 +57,7 @@ TOPICS = {
         "fabric.retained": "Retained output",
         "fabric.stored": "Stored output",
         "fabric.join": "Joins in Dask and Ray tasks",
+        "fabric.engines": "Broadcasts, hot keys and drains",
         "fabric.peers": "Many peers",
         "fabric.memory": "Network memory",
         "fabric.handles": "Handles",

@@ -19,8 +19,9 @@ from benchmarks import consensus, data, parquet, release, stream
 from benchmarks.batch import join, shaped_jobs, sql, sql_clusters, sql_tpcds
 from benchmarks.contest import Contest, Contestant, Measure, Sample, log, run_contest
 from benchmarks.exchange import latency, mesh
-from benchmarks.fabric import busy, retained
+from benchmarks.fabric import busy, fetch, retained
 from benchmarks.fabric import join as task_join
+from benchmarks.fabric.rows import COLLECTIVE
 from benchmarks.inputs.files import csv_file
 from benchmarks.large import share
 from benchmarks.process import PeerMissing, descendants, terminate_all
@@ -52,7 +53,7 @@ FETCHES = {
     },
 }
 """For each contest, the process that has a busy thread, and whether it is encrypted."""
-FETCH_PARTS = (*FETCHES, "fetch-spilled")
+FETCH_PARTS = (*FETCHES, "fetch-spilled", "fabric")
 FETCH_TARGET = 1.0
 DEFAULT_PARTS = ("connection", "files", "q5", "q8", "unique")
 
@@ -132,10 +133,22 @@ def _fetch_contests(
         for title, conditions in FETCHES[part].items():
             fetches = partial(busy.fetches_of, settings, *conditions)
             yield replace(contest(title, "MiB/s", fetches), warm_ups=0)
+    elif part == "fabric":
+        source = data.lineitem(settings.cache, parquet.scaled(settings, 1))
+        for title, case in fetch.CASES.items():
+            shuffle = partial(_fetch_case, settings, source, case)
+            yield _contest(releases, title, "CPU seconds", shuffle)
+        collective = partial(retained.spilled_of, settings, kind=COLLECTIVE)
+        yield _contest(releases, f"{COLLECTIVE} of lineitem, spilled", "seconds", collective)
     else:
         make = partial(retained.spilled_of, settings)
         spilled = contest("Write and read lineitem, spilled", "seconds", make)
         yield replace(spilled, measures=[Measure("reading", target=FETCH_TARGET)])
+
+
+def _fetch_case(settings: Settings, source: Path, case: fetch.Case, code: Path) -> Contestant:
+    shuffle = settings, source, case, fetch.cpu_sample, fetch.OURS
+    return Contestant(OURS, partial(fetch.trials, *shuffle, release.importing(code)))
 
 
 def _shape(settings: Settings, shape: shaped_jobs.Shape, code: Path) -> Contestant:

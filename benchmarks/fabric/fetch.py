@@ -117,13 +117,18 @@ def time_sample(costs: Costs) -> Sample:
 
 @contextmanager
 def trials(
-    settings: Settings, lineitem: Path, case: Case, sample: Callable[[Costs], Sample], system: str
+    settings: Settings,
+    lineitem: Path,
+    case: Case,
+    sample: Callable[[Costs], Sample],
+    system: str,
+    inside: Sequence[str] = (),
 ) -> Iterator[Trial]:
     """All trials of a case use the same processes, and each replaces the outputs."""
     with ExitStack() as stack:
 
         def start(entry: str, **parameters: Any) -> tuple[Child, dict[str, Any]]:
-            child = Child(entry, settings.logs, **parameters)
+            child = Child(entry, settings.logs, inside=inside, **parameters)
             stack.callback(child.stop)
             return child, child.expect(TIMEOUT_SECONDS)
 

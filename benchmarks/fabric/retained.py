@@ -47,11 +47,11 @@ def contests(settings: Settings) -> Iterator[Contest]:
         )
 
 
-def spilled_of(settings: Settings, code: Path) -> Contestant:
-    """Spilled retained output of the package in the folder ``code``."""
+def spilled_of(settings: Settings, code: Path, kind: str = RETAINED) -> Contestant:
+    """A spilled shuffle with the package in the folder ``code``."""
     scale = scaled(settings, 1)
     job = data.lineitem(settings.cache, scale), int(scale * (LIMITS_MIB["spilled"] << 20))
-    return Contestant(RETAINED, partial(_trials, settings, *job, RETAINED, release.importing(code)))
+    return Contestant(kind, partial(_trials, settings, *job, kind, release.importing(code)))
 
 
 @contextmanager
