@@ -172,7 +172,7 @@ def query(engine: Engine) -> pa.Table:
     orders = [Task(f"orders {n}", sql, {}, by_key) for n, sql in enumerate(scans)]
     customers, nations = Task("customers", CUSTOMERS, {}, by_key), Task("nations", NATIONS, {}, {})
     *outputs, other_side = engine.run([*orders, customers])
-    other_side.check_copartitioned(outputs[0])
+    other_side.check_copartitioned(outputs)
 
     joins: list[Task] = []
     for partitions, part in portions(sum((it.partition_bytes for it in outputs), Counter[int]())):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
+from itertools import product
 from typing import Final
 
 from laminar.config import ShuffleConfig
@@ -55,6 +56,14 @@ def process_fetcher(
         node = NodeConfig(name, keys_file=keys_file, shuffle=replace(config, cluster=cluster))
         thread.call(_start, thread, key, node)
     return thread, _fetchers[key]
+
+
+def drop_broadcasts(shuffles: Iterable[str]) -> None:
+    """Free what the broadcasts of this process keep of these ``shuffles``."""
+    pid = os.getpid()
+    for (key, fetcher), name in product(list(_fetchers.items()), set(shuffles)):
+        if key[0] == pid:
+            _threads[pid].post_unless_ended(partial(fetcher.broadcasts.drop, name))
 
 
 def _start(thread: LoopThread, key: tuple[object, ...], node: NodeConfig) -> None:

@@ -8,7 +8,7 @@ from typing import Unpack
 
 import pyarrow as pa
 
-from laminar.blocking.process_fetcher import outputs_of, process_fetcher
+from laminar.blocking.process_fetcher import drop_broadcasts, outputs_of, process_fetcher
 from laminar.blocking.retained import BlockingShuffleReader
 from laminar.config import ShuffleConfig
 from laminar.config.arguments import checks_arguments
@@ -78,6 +78,7 @@ def read_shuffle(
 def drop_shuffle(name: str, *, store: StorePath) -> None:
     """Delete the outputs of that ``name`` in ``store``, even of killed writers. Idempotent."""
     delete_shuffle(StoreFolder.of(store, name))
+    drop_broadcasts([name])
 
 
 @checks_arguments()
@@ -95,6 +96,7 @@ def drop_outputs(
     handles = with_credentials(as_handle_list(outputs), store)
     check_readable(handles, None)  # the sources of a handle do not say where the rows are
     delete_outputs(handles)
+    drop_broadcasts(handle.name for handle in handles)
     if retained := [handle for handle in handles if handle.node]:
         thread, fetcher = process_fetcher(config, retained)
         thread.call(drop_remote_outputs, fetcher.holders, retained)

@@ -137,9 +137,8 @@ class DataPlane(AsyncOnly):
         """Read ``partitions``, by default all, of ``outputs`` on any nodes and in any stores.
 
         Rows come in the order of the handles, then of ``partitions``, then of writing. With
-        ``part=(i, n)``, the read has only the ``i``-th of ``n`` equal ranges of these rows. Outputs
-        that all have a ``task`` are then ordered by it; others need the same order for all parts.
-        A rewritten output must repeat the order of its rows, or all parts must be read again.
+        ``part=(i, n)``, the read has only the ``i``-th of ``n`` equal ranges of these rows. All
+        parts need the rows in one order: if an output is rewritten in another, read them all again.
 
         ``outputs`` may include copies of an output, which are read if its holder is gone. Reads
         with ``broadcast`` and equal arguments share one fetch of all rows, and their memory.

@@ -6,7 +6,6 @@ compared: a node learns its key types from its first rows, and a later release m
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import islice
@@ -188,11 +187,6 @@ def key_classes(number: int, kind: pa.DataType, function: str) -> Fingerprint:
         _short(f"the {what} of key {number}{path}"): _short(value)
         for what, path, value in (*classes, *_meaning(kind))
     }
-
-
-def describes_key_type(name: str) -> bool:
-    """Whether ``name`` is one of :func:`key_classes`."""
-    return re.search(r" of key \d", name) is not None
 
 
 def keys_colocate(kinds: Iterable[pa.DataType]) -> bool:

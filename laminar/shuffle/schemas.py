@@ -50,15 +50,18 @@ def common_schema(schemas: Sequence[pa.Schema]) -> pa.Schema:
                 fields[number] = field.with_type(kind).with_nullable(is_nullable)
     # The metadata of pandas names types, to which it would convert the values.
     kinds = [field.type for field in fields]
-    metadata: Any = next((it for it in schemas if it.types == kinds), schemas[0]).metadata
+    neutral = {key: it for key, it in (schemas[0].metadata or {}).items() if key != b"pandas"}
+    metadata: Any = next((it.metadata for it in schemas if it.types == kinds), neutral or None)
     return pa.schema(fields, metadata)
 
 
-def without_types(schema: pa.Schema, columns: Sequence[int]) -> pa.Schema:
-    """``schema`` with the null type for ``columns``."""
-    for number in columns:
-        schema = schema.set(number, pa.field(schema.field(number).name, pa.null()))
-    return schema
+def without_types(schema: pa.Schema, columns: int) -> pa.Schema:
+    """``schema`` with the null type for the ``columns`` whose bits are set."""
+    fields = (
+        pa.field(field.name, pa.null()) if columns >> number & 1 else field
+        for number, field in enumerate(schema)
+    )
+    return pa.schema(fields).with_metadata(schema.metadata) if columns else schema
 
 
 class TargetSchema:
@@ -91,7 +94,9 @@ class TargetSchema:
     def _check_field(self, number: int, field: pa.Field[Any]) -> None:
         target = self.schema.field(number)
         if not _fits(field.type, target.type, self._is_declared):
-            remedy = "cast it" if self._is_declared else "cast it, or pass schema="
+            remedy = (
+                "cast it to that of schema=" if self._is_declared else "cast it, or pass schema="
+            )
             raise column_error(number, target, field, remedy)
         self._fixed.check_meaning(number, field)
 

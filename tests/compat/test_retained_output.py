@@ -7,7 +7,14 @@ from contextlib import contextmanager
 import pyarrow as pa
 import pytest
 
-from laminar import ConfigError, OutputLostError, RemoteError, read_shuffle
+from laminar import (
+    ConfigError,
+    OutputLostError,
+    PartitionerMismatchError,
+    RemoteError,
+    read_shuffle,
+    write_shuffle,
+)
 from tests.compat import archives, retaining_peer
 from tests.compat.programs import EVENTS, ROWS
 from tests.compat.releases import PREVIOUS_RELEASE, RELEASES, release
@@ -83,3 +90,31 @@ def test_a_holder_of_the_previous_release_is_named_and_loses_nothing():
         with pytest.raises(ConfigError, match="read it with a node"):
             read_shuffle(output).read_all()
         assert nodes["old"]("read_own") == pa.table({"id": [1]})
+
+
+WRITE_RANGES = """
+import pickle, sys, laminar, pyarrow as pa
+rows, cuts = pa.table({"x": [1.0, 9.0, float("nan")]}), pa.table({"x": [5.0]})
+outputs = [
+    laminar.write_shuffle("s", rows, by={"x": order}, boundaries=cuts, store=sys.argv[1])
+    for order in ("ascending", "descending")
+]
+pickle.dump(outputs, open(sys.argv[1] + "/handles", "wb"))
+"""
+
+
+@pytest.mark.slow
+def test_stored_ranges_of_0_7_0_keep_their_rule(tmp_path):
+    old = release("778960c8")
+    subprocess.run([*old.python, "-c", WRITE_RANGES, tmp_path], env=old.environment, check=True)
+    ascending, descending = pickle.loads((tmp_path / "handles").read_bytes())
+    assert str(read_shuffle(descending, 1).read_all()["x"].to_pylist()) == "[1.0, nan]"
+
+    def write(order):
+        how = {"by": {"x": order}, "boundaries": pa.table({"x": [5.0]}), "store": tmp_path}
+        return write_shuffle("s", pa.table({"x": [float("nan")]}), **how)
+
+    found = read_shuffle([ascending, write("ascending")], 1).read_all()
+    assert str(found["x"].to_pylist()) == "[9.0, nan, nan]"
+    with pytest.raises(PartitionerMismatchError, match="floats as in SQL"):
+        read_shuffle([descending, write("descending")], 1)

@@ -10,6 +10,7 @@ import polars as pl
 import pyarrow as pa
 import pytest
 
+import laminar
 from laminar import PartitionerMismatchError, SchemaError
 from tests.shuffle.partitioned.test_shuffle import on_both
 from tests.shuffle.retained.nodes import members
@@ -108,7 +109,7 @@ def test_pandas_frames_without_values_do_not_decide_a_type(nodes, order):
     frames = [
         pd.DataFrame({"k": [1], "s": ["x"], "n": large}),
         pd.DataFrame({"k": [2], "s": [float("nan")], "n": [None]}),
-        pd.DataFrame({"k": [], "s": [], "n": []}),
+        pd.DataFrame({"k": pd.array([], "int64"), "s": [], "n": []}),
     ]
     outputs = [nodes[0].write_shuffle("s", frames[n], by="k") for n in order]
     merged = [outputs[0], nodes[0].merge_outputs(outputs[1:])]
@@ -116,6 +117,12 @@ def test_pandas_frames_without_values_do_not_decide_a_type(nodes, order):
         rows = nodes[1].read_shuffle(handles, schema=schema).read_all().sort_by("k")
         assert rows.to_pydict() == {"k": [1, 2], "s": ["x", None], "n": [large[0], None]}
         assert rows.to_pandas()["n"].dtype == large.dtype
+
+
+def test_the_metadata_of_pandas_never_names_another_type(tmp_path):
+    frames = [{"v": pd.array([None], "string"), "w": [1]}, {"v": [1.5], "w": [None]}]
+    outputs = [laminar.write_shuffle("s", pd.DataFrame(it), store=tmp_path) for it in frames]
+    assert laminar.read_shuffle(outputs).read_all().to_pandas()["v"][1] == 1.5
 
 
 DAY = datetime.datetime(2024, 1, 1)  # noqa: DTZ001 - the point of the case
@@ -237,3 +244,8 @@ def test_a_read_does_not_convert_keys_that_were_hashed_differently(nodes):
         node.read_shuffle(outputs, 0, schema=schema)
     with pytest.raises(PartitionerMismatchError, match="the type of key 1"):
         node.merge_outputs(outputs[:2]).check_copartitioned(outputs[2])
+    with pytest.raises(PartitionerMismatchError, match="the type of key 1"):
+        outputs[0].check_copartitioned(outputs)
+    empty = node.write_shuffle("s", pa.table({"k": [1]})[:0], by="k")
+    with pytest.raises(PartitionerMismatchError, match="the type of key 1"):
+        node.read_shuffle([empty, outputs[2]])  # or a join's check of the first would mislead

@@ -32,7 +32,7 @@ from laminar.arrow.pruning import DISTINCT_BYTES_MAX
 from laminar.config import ShuffleConfig
 from laminar.errors import ClosedError, LaminarError, OutputLostError, RemoteError, StoreError
 from laminar.net.descriptors import reserve_descriptors
-from laminar.shuffle.fetch.call import Holder, Post
+from laminar.shuffle.fetch.call import Post
 from laminar.shuffle.fetch.connection import Connection
 from laminar.shuffle.fetch.holders import GONE, HolderLostError, Holders
 from laminar.shuffle.fetch.leases import Leases
@@ -159,13 +159,8 @@ class Fetcher:
         return ShuffleReader(self, self.open(options))
 
     def _lease(self, read: Read, options: ReadOptions) -> None:
-        """Of several copies, the last must wait, unless one is here or in a store."""
-        holders: Iterable[Holder] = options.holders
-        always_there = "", self._store.node
-        if options.copies:
-            exposed = (it for it in options.copies if all(c.node not in always_there for c in it))
-            holders = (group[-1]._holder for group in exposed)
-        read.leased = {holder for holder in holders if holder.node not in always_there}
+        """Copies are no reason to omit a lease, because they may be gone too."""
+        read.leased = {holder for holder in options.holders if holder.node != self._store.node}
         if read.leased:
             self._spawn(read.post, self._leases.take, read.leased)
 

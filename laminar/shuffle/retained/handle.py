@@ -20,7 +20,7 @@ import pyarrow as pa
 from laminar.arrow.buffer.segments import Numbers, narrowed
 from laminar.errors import ConfigError, NewerFormatError, PartitionerMismatchError
 from laminar.model import NodeId
-from laminar.partition.fingerprint import agree, describes_key_type
+from laminar.partition.fingerprint import agree
 from laminar.shuffle.fetch.call import Holder
 from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.origins import Origins
@@ -52,8 +52,6 @@ class Layout(NamedTuple):
     """The indices of the key columns in the schema."""
     fingerprint: tuple[tuple[str, str], ...]
     """The (setting, value) pairs that determine the partition of a key."""
-    null_columns: tuple[int, ...] = ()
-    """The columns in which this output has no value, so that their types do not matter."""
 
 
 class Location(NamedTuple):
@@ -74,6 +72,8 @@ class Location(NamedTuple):
     """The estimated extra bytes in a fetch of a partition range, as neighbours share blocks."""
     addr: str = ""
     cluster: str = ""
+    null_columns: int = 0
+    """A bit for each column in which the output has no value, so that its type does not matter."""
 
 
 class Lineage(NamedTuple):
@@ -221,13 +221,14 @@ class ShuffleOutput:
         handle = self._with_partitions(narrowed(selected), rows, sizes)
         return handle if self._index is None else handle._with_index(self._index.select(wanted))
 
-    def check_copartitioned(self, other: ShuffleOutput) -> None:
-        """Raise ``PartitionerMismatchError`` unless both outputs put a key in the same partition.
+    def check_copartitioned(self, other: ShuffleOutput | Iterable[ShuffleOutput]) -> None:
+        """Raise ``PartitionerMismatchError`` unless all outputs put a key in the same partition.
 
-        The two sides of a partition-wise join must pass this check.
+        A partition-wise join must pass this check with all outputs of both sides, because one whose
+        key has the null type matches any.
         """
-        if ("kind", "spread") in common_fingerprint([self, other]):
-            raise PartitionerMismatchError(f"{self} and {other} are spread: write them with by=")
+        if ("kind", "spread") in common_fingerprint([self, *as_handle_list(other)]):
+            raise PartitionerMismatchError(f"{self} is spread, so it has no key: write it with by=")
 
     def _size_of(self, rows: Numbers, sizes: Numbers) -> int:
         return int(sizes.sum()) + (self._location.header_bytes if rows.any() else 0)
@@ -457,17 +458,11 @@ def as_handle_list(outputs: ShuffleOutput | Iterable[ShuffleOutput]) -> list[Shu
     return handles
 
 
-def common_fingerprint(
-    outputs: Iterable[ShuffleOutput], *, of_rows: bool = False
-) -> tuple[tuple[str, str], ...]:
-    """The settings of all ``outputs``. For those ``of_rows``, keys without values have no type."""
+def common_fingerprint(outputs: Iterable[ShuffleOutput]) -> tuple[tuple[str, str], ...]:
+    """The settings of all ``outputs``. A key of the null type lacks some, and so matches any."""
     found: dict[str, tuple[str, ShuffleOutput]] = {}
     for output in outputs:
-        layout = output._layout
-        is_untyped = of_rows and set(layout.key_positions) <= set(layout.null_columns)
-        for setting, value in layout.fingerprint:
-            if is_untyped and describes_key_type(setting):
-                continue
+        for setting, value in output._layout.fingerprint:
             first_value, first = found.setdefault(setting, (value, output))
             if not agree(setting, first_value, value):
                 raise mismatch_error(setting, first, first_value, output, value)

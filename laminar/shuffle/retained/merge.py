@@ -18,7 +18,7 @@ from laminar.arrow.buffer.merging import UnreadableRunError, chain_starts, merge
 from laminar.arrow.buffer.segments import Numbers
 from laminar.errors import ConfigError, SpillError
 from laminar.model import NodeId
-from laminar.shuffle.retained.handle import Layout, ShuffleOutput, common_fingerprint
+from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.retained.losses import output_lost_error
 from laminar.shuffle.retained.output import Output, merge_memory
 from laminar.shuffle.retained.store import OutputStore
@@ -58,20 +58,6 @@ def common_owner(sources: Sequence[ShuffleOutput]) -> NodeId | None:
                 "owner= to merge_outputs"
             )
     return first.owner
-
-
-def merged_layout(sources: Sequence[ShuffleOutput], schema: bytes) -> Layout:
-    """Return the layout of the merge of ``sources``, which has this serialized ``schema``."""
-    first = sources[0]._layout
-    null_columns = set(first.null_columns).intersection(
-        *(it._layout.null_columns for it in sources)
-    )
-    has_keys = not null_columns.issuperset(first.key_positions)
-    return first._replace(
-        schema=schema,
-        fingerprint=common_fingerprint(sources, of_rows=True) if has_keys else first.fingerprint,
-        null_columns=tuple(sorted(null_columns)),
-    )
 
 
 class Merge:

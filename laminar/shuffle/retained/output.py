@@ -70,6 +70,7 @@ class Output:
         self.pool = pool
         self.compress_spills = False
         self.lineage = NO_LINEAGE
+        self.null_columns = 0
         self.began_ns = time.time_ns()
         self.buffer: PartitionBuffer | None = None
         """The rows; ``None`` until their schema is known."""
@@ -138,6 +139,7 @@ class Output:
             stored_bytes=sum(run.size_bytes for run in runs),
             largest_bytes=max((run.largest_bytes for run in runs), default=0),
             header_bytes=sum(size for _, size in headers),
+            null_columns=self.null_columns,
             shared_bytes=_estimate_shared_bytes(runs),
         )
         rows, sizes = _partition_totals(runs, layout.partitions, selected)

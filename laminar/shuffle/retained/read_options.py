@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence, Set
 from operator import is_
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 import numpy as np
 import pyarrow as pa
@@ -18,6 +18,7 @@ from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.handle import (
     ALL_ROWS,
     UNKNOWN_INCARNATION,
+    Layout,
     Partitions,
     ShuffleOutput,
     as_handle_list,
@@ -77,15 +78,13 @@ class ReadOptions(NamedTuple):
             checked = _check(handles, wanted, schema)
         is_own = schema is None and checked.target is None
         schema = handles[0].schema if is_own else checked.read_schema
-        rows, positions = ALL_ROWS, checked.groups
-        copies = [[handles[at] for at in group] for group in positions] if positions else []
-        if part is not None:
-            is_ordered = not isinstance(outputs, Set) and _are_adjacent(positions)
-            groups = _in_order_of_parts(copies or [[it] for it in handles], is_ordered=is_ordered)
-            copies, handles = groups if copies else [], [group[0] for group in groups]
-            rows = _rows_of_part(handles, wanted, part)
-        elif copies:
+        copies, rows = [], ALL_ROWS
+        if checked.groups:
+            copies = [[handles[position] for position in group] for group in checked.groups]
             handles = [group[0] for group in copies]
+        if part is not None:
+            _check_one_order(outputs, checked.groups)
+            rows = _rows_of_part(handles, wanted, part)
         facts = checked.encoded, checked.holders, checked.is_whole, checked.target
         return tuple.__new__(cls, (handles, wanted, schema, *facts, copies, rows, broadcast))
 
@@ -109,27 +108,13 @@ def _numbers(partitions: Numbers | None) -> bytes | None:
     return None if partitions is None else partitions.astype(np.int64).tobytes()
 
 
-def _are_adjacent(groups: list[list[int]]) -> bool:
-    return all(group[-1] - group[0] == len(group) - 1 for group in groups)
-
-
-def _in_order_of_parts(
-    groups: list[list[ShuffleOutput]], *, is_ordered: bool
-) -> list[list[ShuffleOutput]]:
-    """All parts of a read need one order, also after handles were replaced or removed."""
-
-    def task_of(group: list[ShuffleOutput]) -> tuple[Any, ...]:
-        _, name, task = group[0]._lineage.tasks[0]
-        return name, isinstance(task, str), task, _numbers(group[0]._selected) or b""
-
-    if all(group[0]._lineage.tasks for group in groups):
-        return sorted(groups, key=task_of)
-    if not is_ordered:
+def _check_one_order(outputs: object, groups: list[list[int]]) -> None:
+    """Refuse what may give another task another order, even if it only omits a lost handle."""
+    if isinstance(outputs, Set) or any(group[-1] - group[0] >= len(group) for group in groups):
         raise ConfigError(
             "the parts of a read need one order of the outputs: pass a list that has each copy "
-            "beside its output, or write them with task="
+            "beside its output"
         )
-    return groups
 
 
 def _rows_of_part(
@@ -169,9 +154,8 @@ def _check(
     handles: list[ShuffleOutput], wanted: Numbers | None, schema: pa.Schema | None
 ) -> _Checked:
     read_schema, target = handles[0].schema if schema is None else stored(schema), None
-    by_layout = {handle._layout: handle for handle in handles}
-    if schema is not None or len(by_layout) > 1:
-        target = _conversion(list(by_layout.values()), None if schema is None else read_schema)
+    if schema is not None or len({handle._layout for handle in handles}) > 1:
+        target = _conversion(handles, None if schema is None else read_schema)
         read_schema = read_schema if target is None else target.schema
     check_readable(handles, wanted)
     _check_one_attempt(handles)
@@ -192,18 +176,23 @@ def _check(
     return checked
 
 
-def _conversion(outputs: list[ShuffleOutput], declared: pa.Schema | None) -> TargetSchema | None:
-    """Check that ``outputs`` partition their keys alike, and return the conversion that they need.
+def _conversion(handles: list[ShuffleOutput], declared: pa.Schema | None) -> TargetSchema | None:
+    """Check that ``handles`` partition their keys alike, and return the conversion that they need.
 
     Raises ``PartitionerMismatchError`` and ``SchemaError``.
     """
-    common_fingerprint(outputs, of_rows=True)
+    outputs = list({handle._layout: handle for handle in handles}.values())
+    common_fingerprint(outputs)
     schemas = [output.schema for output in outputs]
     schema = schemas[0] if declared is None else declared
     converts = not all(map(schema.equals, schemas))
     if converts:
         first = schemas[0]
-        schemas = list(map(without_types, schemas, (it._layout.null_columns for it in outputs)))
+        null_columns: dict[Layout, int] = {}
+        for handle in handles:
+            layout, own_columns = handle._layout, handle._location.null_columns
+            null_columns[layout] = null_columns.get(layout, own_columns) & own_columns
+        schemas = list(map(without_types, schemas, null_columns.values()))
         schema = common_schema([*schemas, first]) if declared is None else declared
     target = TargetSchema(schema, is_declared=declared is not None)
     first_by_shuffle: dict[str, tuple[ShuffleOutput, list[int]]] = {}

@@ -66,6 +66,7 @@ class RowWriter:
                 "to write_shuffle, or write schema.empty_table()"
             )
         schema = output.buffer.schema
+        output.null_columns = sum(1 << number for number in self._null_columns)
         return output.finish(schema, self._build_layout(schema))
 
     def _build_layout(self, schema: pa.Schema) -> Layout:
@@ -78,7 +79,6 @@ class RowWriter:
             key_positions=tuple(self._routing.key_positions(schema)),
             schema=schema.serialize().to_pybytes(),
             fingerprint=tuple(fingerprint.items()),
-            null_columns=tuple(self._null_columns),
         )
 
     def _store_steps(self) -> None:

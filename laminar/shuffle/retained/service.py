@@ -10,7 +10,8 @@ import logging
 import random
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
+from functools import partial, reduce
+from operator import and_
 from typing import Final, Self
 
 import anyio
@@ -28,8 +29,14 @@ from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.retained import origins, writing
 from laminar.shuffle.retained.drops import drop_remote_outputs, drop_remote_shuffle
 from laminar.shuffle.retained.fetcher import Fetcher
-from laminar.shuffle.retained.handle import Lineage, Location, ShuffleOutput, as_handle_list
-from laminar.shuffle.retained.merge import Merge, common_owner, common_selection, merged_layout
+from laminar.shuffle.retained.handle import (
+    Lineage,
+    Location,
+    ShuffleOutput,
+    as_handle_list,
+    common_fingerprint,
+)
+from laminar.shuffle.retained.merge import Merge, common_owner, common_selection
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.shuffle.retained.output import Output, run_bytes
 from laminar.shuffle.retained.owners import Owners
@@ -155,6 +162,7 @@ class RetainedOutputs:
             options = options._replace(owner=source.owner)
         async with self._writing(source.name, options, is_sorted=True) as output:
             output.lineage = source._lineage._replace(original=source._original)
+            output.null_columns = source._location.null_columns
             await self._fetch_into(output, source, schema, all_sources=[source])
             finish = partial(
                 output.finish, schema, source._layout, source._origin, source._selected
@@ -204,7 +212,8 @@ class RetainedOutputs:
         read = ReadOptions.of(sources)  # also checks that they can be read together
         if read.copies:
             raise ConfigError("some of the outputs to merge are copies of others: pass one of each")
-        schema, layout = read.schema, merged_layout(sources, read.encoded_schema)
+        schema, fingerprint = read.schema, common_fingerprint(sources)
+        layout = sources[0]._layout._replace(schema=read.encoded_schema, fingerprint=fingerprint)
         selected = common_selection(sources)
         if options.owner is None and options.store is None:
             options = options._replace(owner=common_owner(sources))
@@ -214,6 +223,7 @@ class RetainedOutputs:
             origin = origins.union(source._origins for source in sources)
             tasks = (task for source in sources for task in source._lineage.tasks)
             output.lineage = Lineage(tasks=tuple(tasks))
+            output.null_columns = reduce(and_, (it._location.null_columns for it in sources))
             finish = partial(output.finish, schema, layout, origin, selected)
             return await in_thread(finish, None)
 

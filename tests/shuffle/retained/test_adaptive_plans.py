@@ -60,14 +60,13 @@ def test_the_parts_of_a_merged_partition_fetch_each_byte_about_once(nodes, tmp_p
     a.drop_shuffle("hot")
 
 
-def test_the_parts_of_named_tasks_do_not_depend_on_the_order_of_the_handles(nodes):
+def test_parts_do_not_depend_on_which_copies_a_task_is_given(nodes):
     rng, (a, b) = random.Random(0), nodes
     outputs = [a.write_shuffle("s", table(10, 10 * task), task=task) for task in range(4)]
     groups = [[output, b.copy_output(output)] for output in outputs]
     parts = []
     for index in range(7):
         handles = [it for group in groups for it in rng.sample(group, rng.randint(1, 2))]
-        rng.shuffle(handles)
         parts.append(b.read_shuffle(handles, part=(index, 7)).read_all())
     assert pa.concat_tables(parts) == table(40)
 
@@ -146,6 +145,15 @@ def test_broadcasts_stay_within_their_memory():
         assert is_fetched(small[0])
 
 
+@pytest.mark.parametrize("by_name", [False, True])
+def test_a_drop_without_a_node_frees_its_broadcasts(tmp_path, by_name):
+    output = laminar.write_shuffle("s", table(10), store=tmp_path)
+    assert broadcast(laminar, output) == table(10)
+    laminar.drop_shuffle("s", store=tmp_path) if by_name else laminar.drop_outputs(output)
+    with pytest.raises(OutputLostError):
+        broadcast(laminar, output)
+
+
 def test_a_small_broadcast_does_not_keep_the_block_that_it_shares(tmp_path):
     with member("a", broadcast_memory_bytes=1 << 20) as node:
         output = node.write_shuffle("s", table(50_000), by="id", partitions=128, store=tmp_path)
@@ -215,7 +223,7 @@ def test_spread_rows_are_even_and_a_retry_repeats_them(nodes):
     maps = pa.array([[("k", 1)]], pa.map_(pa.string(), pa.int8()))
     small = [write(table(1, task).append_column("unhashable", maps)) for task in range(70)]
     assert max(sum((output.partition_rows for output in small), Counter()).values()) < 20
-    with pytest.raises(laminar.PartitionerMismatchError, match="are spread"):
+    with pytest.raises(laminar.PartitionerMismatchError, match="is spread"):
         small[0].check_copartitioned(small[1])
 
 

@@ -34,14 +34,14 @@ def test_a_read_has_each_row_once_while_any_copy_is_left(tmp_path, seed):
         groups = []
         for task in range(3):
             rows = table(30_000, 30_000 * task)
-            output = rng.choice(nodes).write_shuffle("s", rows, by="id", partitions=4, task=task)
+            output = rng.choice(nodes).write_shuffle("s", rows, by="id", partitions=4)
             copy = rng.choice(nodes).copy_output(output, memory_limit=0)
             groups.append(rng.sample([output, copy, nodes[0].copy_output(copy, store=tmp_path)], 3))
         wanted, part = rng.sample(range(4), 3), rng.choice([None, (1, 2)])
         expected = nodes[0].read_shuffle([it[0] for it in groups], wanted, part=part).read_all()
         doomed = [output for group in groups for output in rng.sample(group, 2)]
         rng.shuffle(doomed)
-        outputs = [group[position] for position in range(3) for group in groups]
+        outputs = [output for group in groups for output in group]
         batches = []
         for batch in nodes[0].read_shuffle(outputs, wanted, part=part):
             batches.append(batch)
@@ -79,7 +79,7 @@ def test_a_read_continues_from_the_copy_when_its_holder_leaves(has_node):
     with members("ab", **SMALL, **PATIENT) as (heir, node):
         config = {} if has_node else {"config": laminar.ShuffleConfig(**SMALL, **PATIENT)}
         read = node.read_shuffle if has_node else laminar.read_shuffle
-        with member("c", heir.local_addr, **PATIENT) as leaving:
+        with member("c", heir.local_addr, close_timeout_s=0.1) as leaving:
             output = leaving.write_shuffle("s", ROWS)
             outputs = [output, heir.copy_output(output)]
             reader = read(outputs, **config)
@@ -113,13 +113,12 @@ def test_a_closing_holder_waits_for_a_paused_read_that_has_not_reached_it():
         closed.result(60)
 
 
-def test_the_holder_of_the_last_copy_waits_if_all_close():
+def test_a_closing_holder_waits_for_a_read_whose_copy_is_gone(tmp_path):
     with member("a", **SMALL) as a, closing_holder(a, **PATIENT) as (output, close):
-        with member("b", a.local_addr, **PATIENT) as b:
-            reader = a.read_shuffle([b.copy_output(output), output])
-            first = reader.read_next_batch()
+        a.drop_output(copy := a.copy_output(output, store=tmp_path))
+        reader = a.read_shuffle([output, copy])
         closed = close()
-        assert rest_of(reader, first) == ROWS
+        assert reader.read_all() == ROWS
         closed.result(60)
 
 
