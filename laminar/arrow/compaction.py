@@ -116,16 +116,19 @@ def to_ipc_stream(parts: Sequence[pa.RecordBatch | pa.Table]) -> pa.Buffer:
     return sink.getvalue()
 
 
+def _copied_buffer(buffer: pa.Buffer | None) -> pa.Buffer:
+    copy = pa.allocate_buffer(buffer.size if buffer else 0)
+    memoryview(copy).cast("B")[:] = memoryview(buffer or b"").cast("B")
+    return copy
+
+
 def with_own_values(views: pa.Array[Any]) -> pa.Array[Any]:
     """A view array whose long values are in buffers of their own. Those may be part of a batch."""
     packed = compact(views)
     validity, references, *data = packed.buffers()
     if packed is not views or not data:
         return packed
-    copies = [pa.allocate_buffer(buffer.size if buffer else 0) for buffer in data]
-    for copy, buffer in zip(copies, data, strict=True):
-        memoryview(copy).cast("B")[:] = memoryview(buffer or b"").cast("B")
-    buffers = [validity, references, *copies]
+    buffers = [validity, references, *map(_copied_buffer, data)]
     return pa.Array.from_buffers(views.type, len(views), buffers, views.null_count, views.offset)
 
 
@@ -140,6 +143,7 @@ def copied_array(column: pa.Array[Any]) -> pa.Array[Any]:
     # Gathering a nested array may still share the data buffers of views, so copy through IPC.
     schema = pa.schema([pa.field("", column.type)])
     stream = to_ipc_stream([trim(pa.RecordBatch.from_arrays([column], schema=schema))])
+    stream = _copied_buffer(stream)  # its allocation has up to twice its size
     copy: pa.Array[Any] = pa.ipc.open_stream(stream).read_next_batch().column(0)
     if copy.type == column.type:
         return copy

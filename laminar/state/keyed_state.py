@@ -128,7 +128,12 @@ class KeyedState:
 
     @property
     def nbytes(self) -> int:
-        """The memory that the rows and their index use."""
+        """The memory that the rows, their index and the keys of the last lookup use."""
+        keys = () if (found := self._found) is None else found.keys
+        return self._rows_bytes + sum(key.get_total_buffer_size() for key in keys)
+
+    @property
+    def _rows_bytes(self) -> int:
         return self._table.nbytes + self._index.nbytes
 
     def expect(self, schema: pa.Schema) -> None:
@@ -233,7 +238,9 @@ class KeyedState:
                 count = len(changed)
             if count:
                 self._captures += 1
-                self.reserve(len(changed) * self._table.row_bytes + min(WRITE_BYTES, self.nbytes))
+                self.reserve(
+                    len(changed) * self._table.row_bytes + min(WRITE_BYTES, self._rows_bytes)
+                )
                 columns = [column.frozen(changed) for column in self._table]
                 schema = self.schema.with_metadata({_METADATA: self._identity})
                 gone = [keys for *_, keys in removed]
@@ -367,7 +374,7 @@ class KeyedState:
         self._table.remove(slots)
 
     def _rows(self, slots: Slots) -> pa.Table:
-        self.reserve(len(slots) * self.nbytes // max(1, len(self)))
+        self.reserve(len(slots) * self._rows_bytes // max(1, len(self)))
         return pa.table([column.get(slots) for column in self._table], schema=self.schema)
 
     def _forget(self) -> None:

@@ -27,11 +27,11 @@ def test_the_state_keeps_no_other_column_of_a_received_batch(layout, by):
         rows = pa.table({"n": numbers, "text": layout([f"{n:036}" for n in numbers]), "body": body})
         received = pa.ipc.open_stream(to_ipc_stream([rows])).read_all()
         state.put(received.select(["n", "text"]))
-    state.contains(received)
     assert state.get(rows)["text"].to_pylist() == rows["text"].to_pylist()
+    state.contains(pa.table({"n": range(5000), "text": layout([f"{n:036}" for n in range(5000)])}))
     del rows, received
     gc.collect()
     reported, before = state.nbytes, pa.total_allocated_bytes()
     del state
     gc.collect()
-    assert before - pa.total_allocated_bytes() < 2 * reported
+    assert before - pa.total_allocated_bytes() < 1.1 * reported
