@@ -119,6 +119,18 @@ def test_pandas_frames_without_values_do_not_decide_a_type(nodes, order):
         assert rows.to_pandas()["n"].dtype == large.dtype
 
 
+def test_a_column_without_values_has_a_say_only_if_no_output_has_any(nodes):
+    categories = pa.array(["a"]).dictionary_encode()
+    columns = pa.nulls(1, pa.string()), categories, pa.nulls(1, pa.int8())
+    text, encoded, number = (nodes[0].write_shuffle("s", pa.table({"v": it})) for it in columns)
+    for outputs, kind in [
+        ([text, encoded, number], categories.type),
+        ([encoded, text], categories.type),
+        ([number, text], pa.int8()),
+    ]:
+        assert nodes[1].read_shuffle(outputs).read_all()["v"].type == kind
+
+
 def test_the_metadata_of_pandas_never_names_another_type(tmp_path):
     frames = [{"v": pd.array([None], "string"), "w": [1]}, {"v": [1.5], "w": [None]}]
     outputs = [laminar.write_shuffle("s", pd.DataFrame(it), store=tmp_path) for it in frames]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence, Set
-from operator import is_
+from collections.abc import Hashable, Iterable, Sequence
+from functools import reduce
+from operator import and_, is_
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -18,7 +19,6 @@ from laminar.shuffle.retained import origins
 from laminar.shuffle.retained.handle import (
     ALL_ROWS,
     UNKNOWN_INCARNATION,
-    Layout,
     Partitions,
     ShuffleOutput,
     as_handle_list,
@@ -110,7 +110,7 @@ def _numbers(partitions: Numbers | None) -> bytes | None:
 
 def _check_one_order(outputs: object, groups: list[list[int]]) -> None:
     """Refuse what may give another task another order, even if it only omits a lost handle."""
-    if isinstance(outputs, Set) or any(group[-1] - group[0] >= len(group) for group in groups):
+    if isinstance(outputs, set | frozenset) or any(it[-1] - it[0] >= len(it) for it in groups):
         raise ConfigError(
             "the parts of a read need one order of the outputs: pass a list that has each copy "
             "beside its output"
@@ -187,13 +187,13 @@ def _conversion(handles: list[ShuffleOutput], declared: pa.Schema | None) -> Tar
     schema = schemas[0] if declared is None else declared
     converts = not all(map(schema.equals, schemas))
     if converts:
-        first = schemas[0]
-        null_columns: dict[Layout, int] = {}
+        null_columns = dict.fromkeys((output._layout for output in outputs), -1)
         for handle in handles:
-            layout, own_columns = handle._layout, handle._location.null_columns
-            null_columns[layout] = null_columns.get(layout, own_columns) & own_columns
+            null_columns[handle._layout] &= handle._location.null_columns
+        if declared is None:  # a column without any value keeps the type of the first output
+            null_columns[outputs[0]._layout] &= ~reduce(and_, null_columns.values())
         schemas = list(map(without_types, schemas, null_columns.values()))
-        schema = common_schema([*schemas, first]) if declared is None else declared
+        schema = common_schema(schemas) if declared is None else declared
     target = TargetSchema(schema, is_declared=declared is not None)
     first_by_shuffle: dict[str, tuple[ShuffleOutput, list[int]]] = {}
     for output, own in zip(outputs, schemas, strict=True):
