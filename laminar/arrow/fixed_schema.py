@@ -34,10 +34,16 @@ class FixedSchema:
 
     def check(self, schema: pa.Schema) -> None:
         """Raise :class:`~laminar.errors.SchemaError` if ``schema`` is another one."""
-        if not schema.equals(self.schema):
+        if not self.matches(schema):
             raise _schema_error(self.schema, schema)
+
+    def matches(self, schema: pa.Schema) -> bool:
+        """Whether ``schema`` has the same types. Then it raises as :meth:`check_meaning` does."""
+        if not schema.equals(self.schema):
+            return False
         for number in self._parameters:
             self.check_meaning(number, schema.field(number))
+        return True
 
     def check_meaning(self, number: int, field: pa.Field[Any]) -> None:
         """Raise ``SchemaError`` if metadata gives ``field`` another meaning than that column."""

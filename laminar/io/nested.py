@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 import pyarrow as pa
 
 from laminar.arrow.nested_types import with_fields
-from laminar.partition.gather import decoded, is_view
+from laminar.partition.gather import dictionary_values
 
 Field: TypeAlias = "pa.Field[Any]"
 FieldPath: TypeAlias = tuple[str, ...]
@@ -49,10 +49,7 @@ def decoded_type(kind: Any) -> Any:
 
 def decoded_array(array: Any) -> Any:
     """The values of a dictionary array; any other array itself."""
-    if not pa.types.is_dictionary(array.type):
-        return array
-    # Arrow cannot decode views, which are the categories of polars.
-    return decoded(array) if is_view(array.type.value_type) else array.dictionary_decode()
+    return dictionary_values(array) if pa.types.is_dictionary(array.type) else array
 
 
 def children(kind: Any) -> dict[str, Field]:

@@ -241,6 +241,11 @@ def decoded(array: Any) -> pa.Array[Any]:
     return gather(values, np.where(valid, positions, len(values) - 1))
 
 
+def dictionary_values(array: Any) -> Any:
+    """Decode a dictionary array. Arrow cannot do that for views, the categories of polars."""
+    return decoded(array) if is_view(array.type.value_type) else array.dictionary_decode()
+
+
 def _with_nulls(array: Any, valid: npt.NDArray[np.bool_]) -> pa.Array[Any]:
     """A newly gathered struct or list array, with nulls where ``valid`` is false."""
     kind = array.type

@@ -16,7 +16,7 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, UnsupportedKeyError
 from laminar.model import NodeId
 from laminar.partition.batch_split import split_by_node
-from laminar.partition.gather import Positions, decoded, gather, is_view, valid_rows, value_type
+from laminar.partition.gather import Positions, dictionary_values, gather, valid_rows, value_type
 from laminar.partition.gather import ranges as concatenated_ranges
 from laminar.partition.key_prefixes import key_prefixes
 from laminar.partition.partitioner import Parts, checked_nodes, column_index, key_names
@@ -277,8 +277,7 @@ def _comparable(column: Any, name: str) -> Any:
     while isinstance(column.type, pa.BaseExtensionType):
         column = column.storage
     if pat.is_dictionary(column.type):
-        has_views = is_view(column.type.value_type)  # which Arrow cannot decode
-        return _comparable(decoded(column) if has_views else column.dictionary_decode(), name)
+        return _comparable(dictionary_values(column), name)
     if pat.is_run_end_encoded(column.type):
         ends = column.run_ends.to_numpy()
         runs = np.searchsorted(ends, np.arange(len(column)) + column.offset, side="right")

@@ -73,8 +73,7 @@ class TargetSchema:
 
     def check(self, schema: pa.Schema) -> None:
         """Raise ``SchemaError`` if the types of ``schema`` alone rule out a conversion."""
-        if schema.equals(self.schema):
-            self._fixed.check(schema)
+        if self._fixed.matches(schema):
             return
         for number, position in enumerate(self.positions_in(schema)):
             self._check_field(number, schema.field(position))
@@ -102,8 +101,7 @@ class TargetSchema:
 
     def convert(self, batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
         """Yield the rows of ``batch`` in the schema, in at least one batch."""
-        if batch.schema.equals(self.schema):
-            self._fixed.check(batch.schema)
+        if self._fixed.matches(batch.schema):
             yield batch
             return
         batch = batch.select(list(self.positions_in(batch.schema)))

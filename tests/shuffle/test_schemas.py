@@ -119,7 +119,7 @@ def test_pandas_frames_without_values_do_not_decide_a_type(nodes, order):
         assert rows.to_pandas()["n"].dtype == large.dtype
 
 
-def test_a_column_without_values_has_a_say_only_if_no_output_has_any(nodes):
+def test_an_all_null_column_keeps_its_type_only_if_it_is_null_in_all_outputs(nodes):
     categories = pa.array(["a"]).dictionary_encode()
     columns = pa.nulls(1, pa.string()), categories, pa.nulls(1, pa.int8())
     text, encoded, number = (nodes[0].write_shuffle("s", pa.table({"v": it})) for it in columns)
@@ -232,7 +232,7 @@ def test_only_nulls_fit_any_type_but_no_required_column(nodes):
 
 
 @pytest.mark.parametrize("function", ["laminar", "spark"])
-def test_partitions_do_not_depend_on_the_type_in_which_a_key_came(nodes, function):
+def test_partitions_do_not_depend_on_the_source_type_of_a_key(nodes, function):
     how = {"by": "k", "partitions": 16, "hash": function}
     schema, keys = pa.schema({"k": pa.int64()}), [None, *range(100)]
     expected = nodes[0].write_shuffle("s", pa.table({"k": keys}), **how)

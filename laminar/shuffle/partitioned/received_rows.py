@@ -42,10 +42,12 @@ class ReceivedRows:
             by_input.setdefault(self._input_of(batch.schema), []).append(batch)
         for (frames, buffer), own in by_input.items():
             # With many senders the frames are small, and hashing each costs more than its rows.
-            are_small = sum(map(size_of, own)) < 8 * frames.grain_bytes * len(own)
-            for batch in own if are_small else ():
-                buffer._fixed.check(self._routing.row_schema(batch.schema))
-            for batch in frames.join(list(filter(len, own))) if are_small else own:
+            stored = own
+            if sum(map(size_of, own)) < 8 * frames.grain_bytes * len(own):
+                for batch in own:
+                    buffer._fixed.check(self._routing.row_schema(batch.schema))
+                stored = frames.join(list(filter(len, own)))
+            for batch in stored:
                 # A local part is a slice, which would keep the other nodes' rows in memory.
                 pins = batch.get_total_buffer_size() > size_of(batch)
                 buffer._add_rows(*self._routing.incoming(batch), borrowed=pins)
@@ -59,12 +61,12 @@ class ReceivedRows:
         self._inputs.append(_Input(Concatenator(schema), buffer))
         self.buffers.append(buffer)
         # In one order, so that all nodes get the same schema.
-        schemas = sorted((each.schema for each in self.buffers), key=lambda it: str(it.types))
+        schemas = sorted((known.schema for known in self.buffers), key=lambda own: str(own.types))
         common = buffer.schema if len(schemas) == 1 else common_schema(schemas)
         self.target = TargetSchema(common, is_declared=False)
         """Converts to the common schema. It exists once there are :attr:`buffers`."""
-        for each in schemas:
-            self.target.check(each)
+        for sender_schema in schemas:
+            self.target.check(sender_schema)
         return self._inputs[-1]
 
     def reader(self, partition: int) -> pa.RecordBatchReader:

@@ -89,7 +89,7 @@ class Broadcasts:
     def _make_room(self) -> bool:
         """Free the least recently read rows beyond the limit, if that is enough."""
         complete = {key: it.size_bytes for key, it in self._known.items() if it.ended.is_set()}
-        excess_bytes = sum(it.size_bytes for it in self._known.values()) - self._bytes_max
+        excess_bytes = sum(known.size_bytes for known in self._known.values()) - self._bytes_max
         if excess_bytes > sum(complete.values()):
             return False
         for key, size_bytes in complete.items():

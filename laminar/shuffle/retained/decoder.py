@@ -84,7 +84,7 @@ class RowDecoder(NamedTuple):
             pieces += [Piece(batch, int(len(batch) * row_bytes)) for batch in batches]
         if self.target is not None:
             converted = (batch for piece in pieces for batch in self.target.convert(piece.rows))
-            pieces = [Piece(with_schema(it, self.schema), size_of(it)) for it in converted]
+            pieces = [Piece(with_schema(batch, self.schema), size_of(batch)) for batch in converted]
         if len(pieces) == 1:
             return [pieces[0].rows], {}
         return list(joined(pieces, self.concatenator, JOINED_BYTES_MAX)), {}

@@ -27,7 +27,7 @@ def without_copied(
     reasons: dict[ShuffleOutput, str], copies: Sequence[Sequence[ShuffleOutput]]
 ) -> dict[ShuffleOutput, str]:
     """Omit the lost outputs that have another of their ``copies`` left."""
-    safe = {it for group in copies if not reasons.keys() >= set(group) for it in group}
+    safe = {copy for group in copies if not reasons.keys() >= set(group) for copy in group}
     return {output: reason for output, reason in reasons.items() if output not in safe}
 
 

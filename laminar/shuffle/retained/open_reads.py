@@ -51,7 +51,11 @@ class OpenReads:
 
     def leased_holders(self) -> set[Holder]:
         """The holders that the reads which still lack rows have asked to wait."""
-        lacking = (it for it in self if it.later_parts or any(p.rows for p in it.parts.copy()))
+        lacking = (
+            read
+            for read in self
+            if read.later_parts or any(part.rows for part in read.parts.copy())
+        )
         return {holder for read in lacking for holder in read.leased}
 
     def doubt(self, holder: Holder, *, is_doubtful: bool) -> None:

@@ -90,18 +90,19 @@ class ReadOptions(NamedTuple):
 
     def all_outputs(self) -> list[ShuffleOutput]:
         """The outputs and their copies."""
-        return [it for group in self.copies for it in group] if self.copies else self.outputs
+        return [copy for group in self.copies for copy in group] if self.copies else self.outputs
 
     def identity(self) -> Hashable:
         """A key that is equal for reads of the same rows, in the same schema."""
-        outputs = tuple((it, _numbers(it._selected)) for it in self.all_outputs())
+        outputs = tuple((output, _numbers(output._selected)) for output in self.all_outputs())
         return outputs, _numbers(self.wanted), self.rows, self.encoded_schema
 
     def size_bytes(self) -> int:
         """About the size of the rows, with their dictionaries."""
-        stats = [(it, *it._partition_stats(self.wanted)[1:]) for it in self.outputs]
+        stats = [(output, *output._partition_stats(self.wanted)[1:]) for output in self.outputs]
         share = len(self.rows) / max(1, sum(int(rows.sum()) for _, rows, _ in stats))
-        return int(min(1, share) * sum(it._size_of(rows, sizes) for it, rows, sizes in stats))
+        whole_bytes = sum(output._size_of(rows, sizes) for output, rows, sizes in stats)
+        return int(min(1, share) * whole_bytes)
 
 
 def _numbers(partitions: Numbers | None) -> bytes | None:
@@ -110,7 +111,8 @@ def _numbers(partitions: Numbers | None) -> bytes | None:
 
 def _check_one_order(outputs: object, groups: list[list[int]]) -> None:
     """Refuse what may give another task another order, even if it only omits a lost handle."""
-    if isinstance(outputs, set | frozenset) or any(it[-1] - it[0] >= len(it) for it in groups):
+    are_apart = any(group[-1] - group[0] >= len(group) for group in groups)
+    if isinstance(outputs, set | frozenset) or are_apart:
         raise ConfigError(
             "the parts of a read need one order of the outputs: pass a list that has each copy "
             "beside its output"
@@ -204,7 +206,8 @@ def _conversion(handles: list[ShuffleOutput], declared: pa.Schema | None) -> Tar
         keys = list(map(target.positions_in(own).index, output._layout.key_positions))
         model, model_keys = first_by_shuffle.setdefault(output.name, (output, keys))
         if keys != model_keys:
-            model_names, names = ([schema.names[key] for key in it] for it in (model_keys, keys))
+            model_names = [schema.names[key] for key in model_keys]
+            names = [schema.names[key] for key in keys]
             raise mismatch_error("the key columns", model, model_names, output, names)
     return target if converts else None
 

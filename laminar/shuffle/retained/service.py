@@ -223,7 +223,9 @@ class RetainedOutputs:
             origin = origins.union(source._origins for source in sources)
             tasks = (task for source in sources for task in source._lineage.tasks)
             output.lineage = Lineage(tasks=tuple(tasks))
-            output.null_columns = reduce(and_, (it._location.null_columns for it in sources))
+            output.null_columns = reduce(
+                and_, (source._location.null_columns for source in sources)
+            )
             finish = partial(output.finish, schema, layout, origin, selected)
             return await in_thread(finish, None)
 
