@@ -351,10 +351,9 @@ dist: $(VENV)/dev/.ready $(VENV)/dist/.installed
 # --- bench -------------------------------------------------------------------------------
 
 # Peers that need other versions of pyarrow, DuckDB or pyspark have environments of their own.
-bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink duckdb-s3 tpc sail daft)
-	FLINK_PYTHON=$(VENV)/flink/bin/python DUCKDB_S3_PYTHON=$(VENV)/duckdb-s3/bin/python \
-	    TPC_PYTHON=$(VENV)/tpc/bin/python PYSAIL_PYTHON=$(VENV)/sail/bin/python \
-	    DAFT_PYTHON=$(VENV)/daft/bin/python \
+bench: $(VENV)/bench/.ready $(patsubst %,$(VENV)/%/.installed,flink tpc sail daft)
+	FLINK_PYTHON=$(VENV)/flink/bin/python TPC_PYTHON=$(VENV)/tpc/bin/python \
+	    PYSAIL_PYTHON=$(VENV)/sail/bin/python DAFT_PYTHON=$(VENV)/daft/bin/python \
 	    $(BENCH)/python -m benchmarks $(BENCH_ARGS)
 
 # --- fuzz --------------------------------------------------------------------------------
@@ -376,7 +375,7 @@ requirements: $(VENV)/dev/.ready
 	    $(COMPILE) pyproject.toml requirements/$$name.in --constraints requirements/runtime.txt \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done
-	for name in build flink duckdb-s3 tpc sail daft dist; do \
+	for name in build flink tpc sail daft dist; do \
 	    $(filter-out --extra uvloop,$(COMPILE)) requirements/$$name.in \
 	        --output-file requirements/$$name.txt || exit 1; \
 	done

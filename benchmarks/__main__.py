@@ -21,13 +21,10 @@ from tests import no_metadata
 
 ISOLATED = (
     "repartition",
-    "objects",
     "batch.random_shuffle",
     "fabric.join",
     "fabric.stored",
     "inputs.latency",
-    "inputs.pruning",
-    "inputs.tables",
 )
 """These start Ray, Daft or cloud SDKs, which probe instance metadata addresses."""
 
@@ -65,8 +62,6 @@ def run(name: str, options: argparse.Namespace) -> bool:
     )
     module = importlib.import_module(f"benchmarks.{name}")
     if name in ISOLATED and not (options.isolated or namespace.is_isolated()):
-        if hasattr(module, "download"):
-            module.download(settings)
         command = [sys.executable, "-m", "benchmarks", *sys.argv[1:], f"--isolated={name}"]
         return subprocess.Popen([sys.executable, "-m", namespace.__name__, *command]).wait() == 0
     outcomes = []

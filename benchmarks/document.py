@@ -17,7 +17,7 @@ from benchmarks.contest import Outcome
 from benchmarks.large import share
 from benchmarks.saved import Result
 from benchmarks.settings import Settings
-from benchmarks.tables import to_markdown
+from benchmarks.tables import by_contest, to_markdown
 
 
 class Topic(NamedTuple):
@@ -30,19 +30,14 @@ class Topic(NamedTuple):
 TOPICS = {
     Topic("files", "Shuffling files"): {
         "parquet": "File shuffle",
-        "batch.parquet_sf10": "File shuffle at scale factor 10",
         "batch.network": "File shuffle on a slow network",
-        "batch.cores": "File shuffle on many cores",
         "batch.random_shuffle": "Random shuffle",
         "buckets": "Bucketed tables",
-        "objects": "Object storage",
         "memory": "Memory limits",
         "recovery": "Batch recovery",
     },
     Topic("inputs", "Reading inputs"): {
-        "inputs.pruning": "Partition pruning",
         "inputs.latency": "A store with latency",
-        "inputs.tables": "Delta and Iceberg tables",
         "inputs.files": "Small and large files",
     },
     Topic("exchange", "Exchanges"): {
@@ -60,19 +55,15 @@ TOPICS = {
         "fabric.engines": "Broadcasts, hot keys and drains",
         "fabric.peers": "Many peers",
         "fabric.memory": "Network memory",
-        "fabric.handles": "Handles",
     },
     Topic("compute", "Joins and SQL"): {
         "batch.startup": "Start-up",
         "batch.join": "Partitioned join",
-        "batch.join_sf10": "Partitioned join at scale factor 10",
         "batch.map_cost": "The cost of a function",
         "batch.sql": "SQL",
         "batch.sql_tpcds": "TPC-DS",
         "batch.full_shuffles": "Queries that move every row",
         "batch.wide_tables": "Wide tables",
-        "batch.sql_scans": "Selective queries",
-        "batch.sql_corrections": "The cost of corrections",
         "batch.sql_clusters": "SQL on many workers",
         "batch.sql_memory": "SQL beyond memory",
     },
@@ -96,9 +87,7 @@ TOPICS = {
         "stream": "Transport throughput",
         "fabric.busy": "Beside a busy thread",
         "small": "Small messages",
-        "barrier": "Barriers",
         "cuts": "Connection loss",
-        "shards": "Shards",
     },
     Topic("cluster", "Cluster"): {
         "consensus": "Consensus",
@@ -107,6 +96,20 @@ TOPICS = {
 }
 """The benchmark modules of each page, with their headings."""
 SECTIONS = {name: heading for sections in TOPICS.values() for name, heading in sections.items()}
+BY_CONTEST = {
+    "parquet",
+    "inputs.latency",
+    "exchange.cost",
+    "exchange.variants",
+    "exchange.size",
+    "exchange.watermarks",
+    "batch.map_cost",
+    "batch.wide_tables",
+    "nexmark",
+    "streaming.long",
+    "fabric.busy",
+}
+"""The sections whose tables have a row for each contest, instead of one for each contestant."""
 INTRODUCTION = "[Benchmarks](../benchmarks.md) explains the tables, and how to run a section."
 TEMPLATE = Path(__file__).with_name("docs_template.md")
 BOTTLENECKS = Path(__file__).with_name("bottlenecks.toml")
@@ -117,6 +120,7 @@ def build(results: Path, project: Path) -> dict[Path, str]:
     """The new text of each page and plot of ``project``, with the results in that folder."""
     bottlenecks = tomllib.loads(BOTTLENECKS.read_text())
     pages, index, sections, links = {}, [], {}, {}
+    peers: set[tuple[str, str]] = set()
     for topic, headings in TOPICS.items():
         path = f"benchmarks/{topic.name}.md"
         parts = [f"# {topic.title}", INTRODUCTION]
@@ -126,13 +130,17 @@ def build(results: Path, project: Path) -> dict[Path, str]:
             links[name] = f"docs/{path}#{heading.lower().replace(' ', '-')}"
             parts += [f"## {heading}", *_method(name, sections[name])]
             module = importlib.import_module(f"benchmarks.{name}")
-            tables = getattr(module, "page_tables", to_markdown)
+            layout = by_contest if name in BY_CONTEST else to_markdown
+            tables = getattr(module, "page_tables", layout)
             parts += map(tables, _by_machine(sections[name], found))
-            parts += [bottlenecks[name].strip(), f"`--only {name}`. {_environments(found)}"]
+            parts += [bottlenecks[name].strip(), f"`--only {name}`; {_environments(found)}."]
+            peers |= {pair for result in found.values() for pair in result.versions.items()}
         pages[project / "docs" / path] = "\n\n".join(parts) + "\n"
         index.append(f"| [{topic.title}]({path}) | {'; '.join(headings.values())} |")
     contents = "\n".join(f"benchmarks/{topic.name}" for topic in TOPICS)
-    text = TEMPLATE.read_text().format(index="\n".join(index), contents=contents)
+    text = TEMPLATE.read_text().format(
+        index="\n".join(index), contents=contents, versions=_versions(peers)
+    )
     table, readme = headlines.table(sections, links), project / "README.md"
     sizes = [shape.gib for shape in share.SHAPES]
     costs = dict(zip(sizes, sections["large.share"], strict=True))
@@ -179,15 +187,22 @@ def _by_machine(
 
 
 def _environments(results: Mapping[str, Result]) -> str:
-    """The machine and the versions; the contests are named for all but the most usual machine."""
-    titles, versions = defaultdict(list), defaultdict(dict)
+    """The trials, Laminar's version and the machine; contests on another one are named."""
+    titles = defaultdict(list)
     for title, result in results.items():
-        key = result.machine, result.versions["Laminar"], result.versions["pyarrow"]
-        titles[key].append(f"*{title}*")
-        versions[key] |= result.versions
-    sentences = []
-    for key in sorted(titles, key=lambda key: -len(titles[key])):
-        subject = f"{', '.join(titles[key])}: on" if sentences else "Measured on"
-        named = ", ".join(map(" ".join, versions[key].items()))
-        sentences.append(f"{subject} {key[0]}, with {named}.")
-    return " ".join(sentences)
+        titles[f"Laminar {result.versions['Laminar']} on {result.machine}"].append(f"*{title}*")
+    usual, *others = sorted(titles, key=lambda key: -len(titles[key])) or ["not measured"]
+    counts = {len(samples) for result in results.values() for samples in result.samples.values()}
+    trials = " to ".join(map(str, sorted({min(counts, default=0), max(counts, default=0)})))
+    exceptions = (f"{', '.join(titles[key])}: {key}" for key in others)
+    return "; ".join([f"{trials} trial{'' if trials == '1' else 's'}", usual, *exceptions])
+
+
+def _versions(pairs: set[tuple[str, str]]) -> str:
+    """Those of the libraries and peers, from pairs of a name and a version."""
+    ordered = sorted(pairs, key=lambda pair: (pair[0].lower(), pair[1]))
+    return ", ".join(
+        f"{name} {' or '.join(version for _, version in group)}"
+        for name, group in groupby(ordered, lambda pair: pair[0])
+        if name != "Laminar"
+    )

@@ -4,24 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from benchmarks import stream
 from benchmarks.batch.startup import CONTEXT, DUCKDB, SINGLE_CALL
 from benchmarks.contest import Outcome
+from benchmarks.exchange import mesh
+from benchmarks.exchange.cost import MEAN
 from benchmarks.fabric.busy import FLIGHT, TUNED_FLIGHT
-from benchmarks.stats import paired_ratios, summarise
+from benchmarks.stats import summarise
 from benchmarks.tables import figures, markdown_table, peers_by_speed, ratio, spread
 
 Sections = Mapping[str, Sequence[Outcome]]
 
 TITLE_ENDINGS = {
+    "stream": ("KB)",),
+    "exchange.cost": ("",),  # the mean needs all cases
     "batch.startup": ("A whole program", "A further query"),
-    "parquet": ("by l_orderkey into 16",),
+    "parquet": ("SF 1 by l_orderkey into 16",),
     "batch.random_shuffle": ("GiB of documents",),
     "fabric.busy": ("busy receiver, TLS",),
     "fabric.join": ("Ray tasks: orders and lineitem SF 1",),
     "batch.sql": ("native engines", "short queries"),
-    "batch.sql_tpcds": ("TPC-DS SF 10",),
     "streaming.long": ("M rows",),
-    "batch.sql_clusters": ("layouts for 32 cores", "Laminar loses one of eight workers at 70%"),
+    "batch.sql_clusters": ("Laminar loses one of eight workers at 70%",),
 }
 """By module, the ends of the titles of the contests that the table shows."""
 
@@ -41,22 +45,25 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
     (documents,) = shown("batch.random_shuffle")
     (ray,) = shown("fabric.join")
     tpch_large, tpch_small = shown("batch.sql")
-    (tpcds,) = shown("batch.sql_tpcds")
-    layouts, loss = shown("batch.sql_clusters")
+    (loss,) = shown("batch.sql_clusters")
     (busy,) = shown("fabric.busy")
+    large, small = shown("stream")
+    (exchange,) = (mean for mean in shown("exchange.cost") if mean.contest.title == MEAN)
     rows = [
+        ("stream", "One connection, batches of 360 KB", _against(large, stream.FLIGHT)),
+        ("stream", "One connection, batches of 36 KB", _against(small, stream.FLIGHT)),
         ("fabric.busy", "An encrypted connection into a process that runs Python", _busy(busy)),
-        ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(files)),
-        ("batch.random_shuffle", "Shuffle 1.4 GiB of documents at random", _speed(documents, 3)),
+        ("exchange.cost", "A hash exchange, by CPU time", _against(exchange, mesh.FLIGHT)),
         (
             "fabric.join",
             "Join in Ray tasks on retained output, TPC-H SF 1",
             f"{_speed(ray)}; the join engines differ too: polars against Ray Data's own",
         ),
+        ("parquet", "Shuffle Parquet files, TPC-H SF 1", _speed(files)),
+        ("batch.random_shuffle", "Shuffle 1.4 GiB of documents at random", _speed(documents, 2)),
         ("batch.startup", "One query on 100 rows", _small_query(*shown("batch.startup"))),
         ("batch.sql", "SQL, TPC-H SF 10, start-up excluded", _speed(tpch_large, 2)),
         ("batch.sql", "SQL, TPC-H SF 1, start-up excluded", _speed_against(tpch_small, tpch_large)),
-        ("batch.sql_tpcds", "SQL, TPC-DS SF 10, by CPU time", _speed(tpcds)),
         (
             "streaming.long",
             "Six long Nexmark streams, start-up excluded",
@@ -67,7 +74,6 @@ def table(sections: Sections, links: Mapping[str, str]) -> str:
             "SQL that loses one of eight workers",
             f"{spread(figures(loss, 'Laminar'))} × the CPU time without a loss",
         ),
-        ("batch.sql_clusters", "SQL on many workers, on the same two cores", _cpu_time(layouts)),
     ]
     cells = [[f"[{workload}]({links[name]})", result] for name, workload, result in rows]
     return markdown_table([["Workload", "Result"], *cells], 2)
@@ -77,6 +83,12 @@ def _speed(outcome: Outcome, peers: int = 1) -> str:
     """Laminar's first contestant against its fastest peers."""
     fastest = peers_by_speed(outcome, outcome.comparisons[0].ours)[:peers]
     return "; ".join(f"{ratio(it.verdict, '')} × the speed of {it.theirs}" for it in fastest)
+
+
+def _against(outcome: Outcome, flight: str) -> str:
+    """Laminar's first contestant against the one that uses Arrow Flight."""
+    verdict = next(pair.verdict for pair in outcome.comparisons if pair.theirs == flight)
+    return f"{ratio(verdict, '')} × the speed of {FLIGHT}"
 
 
 def _small_query(program: Outcome, query: Outcome) -> str:
@@ -109,13 +121,3 @@ def _speeds(outcomes: Sequence[Outcome]) -> str:
     ratios = summarise([it.verdict.ratio.median for it in fastest])
     peers = " or ".join(dict.fromkeys(it.theirs.partition(",")[0] for it in fastest))
     return f"{ratios.minimum:.2f} to {ratios.maximum:.2f} × the speed of {peers}, by query"
-
-
-def _cpu_time(outcome: Outcome) -> str:
-    costs = []
-    for comparison in outcome.comparisons:
-        layout = comparison.ours.removeprefix("Laminar, ")
-        ours, theirs = figures(outcome, comparison.ours), figures(outcome, comparison.theirs)
-        factors = paired_ratios(theirs, ours, higher_is_better=False)  # the peer's advantage
-        costs.append(f"{layout}: {spread(factors)}")
-    return f"{'; '.join(costs)} × the CPU time of DataFusion alone"

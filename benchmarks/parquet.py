@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks import data, shapes
+from benchmarks import data
 from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.process import Child, laminar_command, run_command
@@ -22,7 +22,6 @@ KEY = "l_orderkey"
 PARTITIONS = 16
 WORKERS = 2
 SCALE, SCALE_QUICK = 1.0, 0.1
-WIDE_ROWS, WIDE_ROWS_QUICK = 100_000, 10_000
 TRIAL_TIMEOUT_SECONDS = 400.0
 OURS = "laminar shuffle"
 DUCKDB, DASK, SPARK = "DuckDB COPY", "Dask to_parquet", "Spark write.parquet"
@@ -34,10 +33,10 @@ WRITTEN = "MB written"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """Few and many partitions against polars and DuckDB, and many columns against DuckDB."""
+    """Only the first has a warm-up: then the caches are warm, or a trial takes half a minute."""
     yield lineitem(settings, SCALE, PARTITIONS, TARGETS | {DASK: 4.0, SPARK: 4.0})
-    yield replace(lineitem(settings, SCALE, 1024, TARGETS), warm_ups=0)  # the caches are warm
-    yield _wide(settings)
+    for scale, partitions in (SCALE, 1024), (10 * SCALE, PARTITIONS), (10 * SCALE, 1024):
+        yield replace(lineitem(settings, scale, partitions, TARGETS), warm_ups=0)
 
 
 def scaled(settings: Settings, scale: float) -> float:
@@ -70,26 +69,6 @@ def lineitem(
             "options, and the others with a thread or worker per core; snappy. Outputs are "
             "compared with the input by a checksum of all values, and each key must be in one "
             "partition."
-        ),
-    )
-
-
-def _wide(settings: Settings) -> Contest:
-    rows = WIDE_ROWS_QUICK if settings.quick else WIDE_ROWS
-    source = shapes.wide(settings.cache, rows)
-    ours = partial(our_trial, source, shapes.KEY, settings)
-    theirs = partial(peer_trial, "duckdb:parquet", source, shapes.KEY, settings)
-    return Contest(
-        title=f"Parquet to Parquet: {shapes.COLUMNS} columns, {rows:,} rows into {PARTITIONS}",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[
-            [Contestant.from_trial(OURS, ours, ours=True), Contestant.from_trial(DUCKDB, theirs)]
-        ],
-        targets={(OURS, DUCKDB): 1.0},
-        remark=(
-            "Half of the columns are fractions, half whole numbers below 1,000. Two threads or "
-            "workers; otherwise as above."
         ),
     )
 

@@ -40,7 +40,11 @@ QUERIES = long.EVENTS | {"unique": 40_000_000, "timer": 40_000_000}
 SHARES = dict(zip(("16gib", "1tib", "8tib"), share.SHAPES, strict=True))
 """One node's share of a large shuffle, per GiB."""
 LONE = {"lone-batch": "A lone batch", "lone-barrier": "A lone barrier"}
-"""The latency of a quiet exchange."""
+"""The latency of a quiet exchange between two processes.
+
+A batch is timed from ``send`` until the other process has it, and a barrier from the later of the
+two calls until both have aligned it.
+"""
 FETCHES = {
     "fetch-busy": {
         "Fetching from a busy holder": ("server", False),

@@ -50,7 +50,7 @@ def save(folder: Path, name: str, outcome: Outcome) -> None:
     if not outcome.samples:
         return
     versions = {"Laminar": laminar.__version__, "pyarrow": metadata.version("pyarrow")}
-    peers = _peer_versions(uses_s3=name == "objects")
+    peers = _peer_versions()
     versions |= {it: peers[it] for it in peers if any(it in one for one in outcome.samples)}
     results = load(folder, name)
     results[outcome.contest.title] = Result(
@@ -78,7 +78,7 @@ def _machine() -> str:
 
 
 @cache
-def _peer_versions(*, uses_s3: bool) -> dict[str, str]:
+def _peer_versions() -> dict[str, str]:
     versions = {}
     for peer, package in PACKAGES.items():
         with suppress(metadata.PackageNotFoundError):
@@ -90,8 +90,6 @@ def _peer_versions(*, uses_s3: bool) -> dict[str, str]:
         "etcd": ["etcd", "--version"],
         "serf": ["serf", "version"],
     }
-    if uses_s3:
-        commands["DuckDB"] = [os.environ.get("DUCKDB_S3_PYTHON", ""), *_PRINT_VERSION, "duckdb"]
     for peer, command in commands.items():
         if shutil.which(command[0]):
             printed = subprocess.run(command, capture_output=True, text=True, check=True).stdout

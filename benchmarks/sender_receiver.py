@@ -13,8 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import psutil
-
 from benchmarks.contest import Contestant, Sample
 from benchmarks.process import Child
 
@@ -28,15 +26,13 @@ def sender_receiver(
     per_second: Callable[[float], float],
     *,
     ours: bool = False,
-    profile: bool = False,
     **parameters: Any,
 ) -> Contestant:
     """A contestant whose every trial starts a fresh ``<entry>_receiver`` and ``<entry>_sender``.
 
-    ``per_second`` turns the seconds that a trial took into the contest's unit. ``profile`` notes
-    the CPU time of both.
+    ``per_second`` turns the seconds that a trial took into the contest's unit.
     """
-    trial = partial(_trial, entry, logs, per_second, profile, parameters)
+    trial = partial(_trial, entry, logs, per_second, parameters)
     return Contestant.from_trial(name, trial, ours=ours)
 
 
@@ -44,7 +40,6 @@ def _trial(
     entry: str,
     logs: Path,
     per_second: Callable[[float], float],
-    profile: bool,
     parameters: dict[str, Any],
 ) -> Sample:
     with ExitStack() as stack:
@@ -55,20 +50,7 @@ def _trial(
         stack.callback(sender.stop)
         sender.expect(STEP_TIMEOUT_SECONDS)
         receiver.expect(STEP_TIMEOUT_SECONDS)
-        before = _cpu_seconds(sender, receiver)
         sender.send(go=True)
         started = sender.expect(STEP_TIMEOUT_SECONDS)["started"]
         ended = receiver.expect(STEP_TIMEOUT_SECONDS)["ended"]
-        spent = {
-            name: after - before[name] for name, after in _cpu_seconds(sender, receiver).items()
-        }
-        return Sample(per_second(ended - started), spent if profile else {})
-
-
-def _cpu_seconds(sender: Child, receiver: Child) -> dict[str, float]:
-    """The user and kernel CPU time of both processes so far."""
-    found = {}
-    for name, child in (("sender", sender), ("receiver", receiver)):
-        times = psutil.Process(child.pid).cpu_times()
-        found |= {f"{name}, user s": times.user, f"{name}, kernel s": times.system}
-    return found
+        return Sample(per_second(ended - started))

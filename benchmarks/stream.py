@@ -22,16 +22,17 @@ STREAM_MIB = {10_000: 2048, 1_000: 1024}
 """How much a trial sends, by rows in a batch."""
 WARM_SHARE = 8
 BACKENDS = ("asyncio", "asyncio+uvloop", "trio")
+FLIGHT = "Arrow Flight DoPut"
 PLAIN = "plain loop of sendmsg and recv_into"
 TARGETS = {
-    10_000: {"Arrow Flight DoPut": 3.0, PLAIN: 0.8},
-    1_000: {"Arrow Flight DoPut": 2.5},
+    10_000: {FLIGHT: 3.0, PLAIN: 0.8},
+    1_000: {FLIGHT: 2.5},
 }
 METHOD = """\
 One process sends 32 distinct batches in turn. Each receiver decodes every batch, counts the rows
 and compares the last batch with the one sent. The plain loop has no flow control, reconnection or
-channels. Only Laminar authenticates its peer, and only the TLS row is encrypted. CPU times are per
-trial."""
+channels. Only Laminar authenticates its peer, and only the TLS row is encrypted. A batch has an
+int64, two float64 and a string. A trial follows a warm-up on the same connection."""
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
@@ -39,7 +40,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
     folder = certificates(settings)
     for rows in STREAM_MIB:
         rate, volume = workload(settings, rows)
-        size, count = stream_bytes(rows), volume["count"]
+        size = stream_bytes(rows)
         logs = settings.logs
         group = [
             sender_receiver(
@@ -57,7 +58,7 @@ def contests(settings: Settings) -> Iterator[Contest]:
                 certificates=str(folder),
                 **volume,
             ),
-            sender_receiver("Arrow Flight DoPut", "flight:stream", logs, rate, **volume),
+            sender_receiver(FLIGHT, "flight:stream", logs, rate, **volume),
             sender_receiver(PLAIN, "sockets:stream", logs, rate, **volume),
             sender_receiver("pyzmq PUSH/PULL", "zeromq:stream", logs, rate, **volume),
         ]
@@ -69,10 +70,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
             targets={
                 ("Laminar, asyncio", theirs): times for theirs, times in TARGETS[rows].items()
             },
-            remark=(
-                f"{count:,} batches (int64, two float64, a string) after a warm-up on the same "
-                "connection."
-            ),
         )
 
 
@@ -80,7 +77,7 @@ def workload(settings: Settings, rows: int) -> tuple[Callable[[float], float], d
     """The function from seconds to MiB/s, and the parameters of both processes."""
     size = stream_bytes(rows)
     count = STREAM_MIB[rows] * MIB // size // (8 if settings.quick else 1)
-    volume = {"rows": rows, "warm": count // WARM_SHARE, "count": count, "profile": True}
+    volume = {"rows": rows, "warm": count // WARM_SHARE, "count": count}
     return lambda seconds: count * size / MIB / seconds, volume
 
 

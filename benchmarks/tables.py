@@ -12,7 +12,7 @@ MEASURE_COLUMNS_MAX = 2
 """A contest that compares more measures gets a row for each."""
 
 COLUMNS_MAX = 8
-NOTE_COLUMNS_MAX = COLUMNS_MAX - 5
+NOTE_COLUMNS_MAX = COLUMNS_MAX - 4
 """More notes than this go into a table of their own."""
 
 
@@ -23,11 +23,21 @@ def to_markdown(outcomes: Sequence[Outcome]) -> str:
     for (_, _, is_wide), group in groupby(measured, _layout):
         same = list(group)
         parts += map(_by_measure, same) if is_wide else [_by_contestant(same)]
-    for outcome in outcomes:
-        names = {it.name for group in outcome.contest.groups for it in group}
-        if absent := sorted(names - outcome.samples.keys()):
-            parts.append(f"No result in *{outcome.contest.title}* for: {'; '.join(absent)}.")
-    return "\n\n".join(parts)
+    return "\n\n".join([*parts, *_absences(outcomes)])
+
+
+def by_contest(outcomes: Sequence[Outcome]) -> str:
+    """A row for each contest: our figures, and their ratio to each peer. For many like contests."""
+    measured = (outcome for outcome in outcomes if outcome.samples)
+    tables = []
+    for _, group in groupby(measured, lambda outcome: (_layout(outcome), *outcome.samples)):
+        same = list(group)
+        rows = [_contest_cells(outcome) for outcome in same]
+        if same[0].comparisons and len(rows[0]) <= COLUMNS_MAX:
+            tables.append(markdown_table([list(rows[0]), *(list(row.values()) for row in rows)], 1))
+        else:
+            tables += [_by_contestant(same)]
+    return "\n\n".join([*tables, *_absences(outcomes)])
 
 
 def peers_by_speed(outcome: Outcome, ours: str) -> list[Comparison]:
@@ -65,6 +75,29 @@ def markdown_table(rows: Sequence[Sequence[str]], text_columns: int) -> str:
     return "\n".join(f"| {' | '.join(row)} |" for row in (rows[0], rule, *rows[1:]))
 
 
+def _absences(outcomes: Sequence[Outcome]) -> Iterator[str]:
+    for outcome in outcomes:
+        names = {contestant.name for group in outcome.contest.groups for contestant in group}
+        if absent := sorted(names - outcome.samples.keys()):
+            yield f"No result in *{outcome.contest.title}* for: {'; '.join(absent)}."
+
+
+def _contest_cells(outcome: Outcome) -> dict[str, str]:
+    """By heading. The notes are those of our first contestant."""
+    cells = {"Contest": outcome.contest.title}
+    compared = [comparison for comparison in outcome.comparisons if comparison.measure is None]
+    ours = list(dict.fromkeys(comparison.ours for comparison in compared))
+    for name in ours:
+        cells[f"{name}, {outcome.contest.unit}"] = _median(outcome, name, None)
+        for comparison in compared:
+            if comparison.ours == name:
+                subject = "Ratio" if len(ours) == 1 else name
+                cells[f"{subject} against {comparison.theirs}"] = ratio(comparison.verdict)
+    if ours:
+        cells |= {note: _median(outcome, ours[0], note) for note in outcome.notes}
+    return cells
+
+
 def _layout(outcome: Outcome) -> tuple[str, list[str], bool]:
     contest = outcome.contest
     return contest.unit, outcome.notes, len(contest.measures) > MEASURE_COLUMNS_MAX
@@ -74,7 +107,7 @@ def _by_contestant(outcomes: Sequence[Outcome]) -> str:
     first = outcomes[0]
     has_room = len(first.notes) <= NOTE_COLUMNS_MAX
     notes = first.notes if has_room else []
-    rows = [["Contest", "Contestant", first.contest.unit, "Trials", *notes, "Ratio"]]
+    rows = [["Contest", "Contestant", first.contest.unit, *notes, "Ratio"]]
     for outcome in outcomes:
         rows += _contestant_rows(outcome, notes)
     is_compared = any(it.comparisons for it in outcomes)
@@ -85,10 +118,11 @@ def _by_contestant(outcomes: Sequence[Outcome]) -> str:
 def _contestant_rows(outcome: Outcome, notes: Sequence[str]) -> Iterator[list[str]]:
     ratios = _ratios(outcome)
     for at, name in enumerate(outcome.samples):
-        values = figures(outcome, name)
+        # A ratio has the spread of both of its sides.
+        value = _median(outcome, name, None) if ratios else spread(figures(outcome, name))
         medians = [_median(outcome, name, note) for note in notes]
         title = "" if at else outcome.contest.title
-        yield [title, name, spread(values), str(len(values)), *medians, ratios.get(name, "")]
+        yield [title, name, value, *medians, ratios.get(name, "")]
 
 
 def _note_tables(outcomes: Sequence[Outcome]) -> str:
@@ -109,7 +143,7 @@ def _note_tables(outcomes: Sequence[Outcome]) -> str:
     return "\n\n".join(tables)
 
 
-def _median(outcome: Outcome, name: str, note: str) -> str:
+def _median(outcome: Outcome, name: str, note: str | None) -> str:
     values = figures(outcome, name, note)
     return _number(summarise(values).median) if values else ""
 
@@ -132,13 +166,12 @@ def _by_measure(outcome: Outcome) -> str:
     """A row for each figure of a trial, first those that are compared."""
     verdicts = {(it.theirs, it.measure): it.verdict for it in outcome.comparisons}
     peers = list(dict.fromkeys(theirs for theirs, _ in verdicts))
-    trials = min(map(len, outcome.samples.values()))
-    rows = [[f"{outcome.contest.title}; {trials} trials", *outcome.samples]]
-    rows[0] += (f"Ratio to {peer}" for peer in peers)
+    rows = [[outcome.contest.title, *outcome.samples]]
+    rows[0] += (f"Ratio against {peer}" for peer in peers)
     compared = [measure.note for measure in outcome.contest.measures]
     for note in (None, *compared, *(it for it in outcome.notes if it not in compared)):
         row = [note or outcome.contest.unit]
-        row += (spread(figures(outcome, name, note)) for name in outcome.samples)
+        row += (_median(outcome, name, note) for name in outcome.samples)
         row += (ratio(found) if (found := verdicts.get((it, note))) else "" for it in peers)
         rows.append(row)
     return markdown_table(rows, 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -24,6 +25,8 @@ POLLS_PER_SEARCH = 25
 def contests(settings: Settings) -> Iterator[Contest]:
     """Scale factor 1 has no targets: it fits the memory of every contestant."""
     yield join(settings, 1, {UNTUNED: None, "DuckDB": None, "polars": None})
+    large = join(settings, 10, {"DuckDB": 2.5, "polars": 0.8, "Dask": 4.0, "Spark": 4.0})
+    yield replace(large, warm_ups=0)  # a trial takes minutes
 
 
 def join(settings: Settings, scale: float, targets: Mapping[str, float | None]) -> Contest:

@@ -1,8 +1,7 @@
-"""What many workers, a lost one and a slow one add to the cost of a query; and a large input."""
+"""What many workers, a lost one and a slow one add to the cost of a query."""
 
 from __future__ import annotations
 
-import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -10,11 +9,9 @@ from functools import partial
 from benchmarks.batch import sql
 from benchmarks.contest import Contest, Contestant, Sample
 from benchmarks.parquet import scaled
-from benchmarks.peers.sql import WORKER_MEMORY_BYTES
 from benchmarks.peers.sql_faults import KILL_AT, RUNNING_S, STOPPED_S
 from benchmarks.process import Child
 from benchmarks.settings import Settings
-from laminar.io.memory_budget import FIXED_PART_BYTES
 
 NUMBERS = (3, 5, 9, 13, 18)
 DEFAULT_LAYOUT = "Laminar, 8 workers of 4 threads"
@@ -23,9 +20,6 @@ LAYOUTS = {DEFAULT_LAYOUT: (8, 4, 512), SINGLE_THREADS: (32, 1, 512)}
 """The number of workers, the threads of each, and the MiB of each thread."""
 DATAFUSION = "DataFusion, 32 partitions"
 QUERY_TIMEOUT_SECONDS = 1800
-
-DISK_BYTES_PER_SCALE = 720_000_000
-"""The tables, and what query 5 spills."""
 
 METHOD = f"""\
 Queries {", ".join(map(str, NUMBERS))} of TPC-H on warm workers, compared with DuckDB's results. Two
@@ -53,15 +47,12 @@ def contests(settings: Settings) -> Iterator[Contest]:
         groups=[layouts],
         targets={(DEFAULT_LAYOUT, DATAFUSION): 1 / 1.4, (SINGLE_THREADS, DATAFUSION): 1 / 2.5},
     )
-    for engine, repeats in ((sql.OURS, None), ("Spark", 1)):
-        yield contest(
-            title=f"{title}: {engine} loses one of eight workers at {KILL_AT:.0%}",
-            unit="times the CPU seconds without a loss",
-            groups=[[contestant(engine, engine, (8, 1, 1024), "kill")]],
-            ceilings={None: 1.15},
-            repeats=repeats,
-            remark="Spark runs as `local-cluster`." * (engine != sql.OURS),
-        )
+    yield contest(
+        title=f"{title}: {sql.OURS} loses one of eight workers at {KILL_AT:.0%}",
+        unit="times the CPU seconds without a loss",
+        groups=[[contestant(sql.OURS, sql.OURS, (8, 1, 1024), "kill")]],
+        ceilings={None: 1.15},
+    )
     yield contest(
         title=f"{title}: one of four workers is slow",
         unit="times the seconds without a slow worker",
@@ -69,28 +60,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ceilings={None: 1.5},
         remark=f"The worker is stopped for {STOPPED_S:g} s of every {STOPPED_S + RUNNING_S:g} s.",
     )
-    yield contest(
-        title="TPC-H at the largest scale factor that the disk allows",
-        unit="seconds",
-        groups=[[Contestant.from_trial(sql.OURS, partial(_largest, settings), ours=True)]],
-        ceilings={sql.MEMORY: (WORKER_MEMORY_BYTES + FIXED_PART_BYTES) >> 20},
-        repeats=1,
-        remark="All 22 queries, on two workers with 1 GiB each.",
-    )
-
-
-def _largest(settings: Settings) -> Sample:
-    scale = scaled(settings, _largest_scale(settings))
-    sample = sql.tpch_trial(sql.OURS, scale, settings)
-    return Sample(sample.value, {"scale factor": scale, **sample.notes})
-
-
-def _largest_scale(settings: Settings) -> int:
-    """That of the data in the cache, if there is any."""
-    settings.cache.mkdir(parents=True, exist_ok=True)
-    cached = [float(it.name.partition("-sf")[2]) for it in settings.cache.glob("supplier-sf*[0-9]")]
-    fitting = shutil.disk_usage(settings.cache).free // DISK_BYTES_PER_SCALE // 10 * 10
-    return int(max(cached)) if max(cached, default=0) >= 30 else max(30, min(100, fitting))
 
 
 def cluster_trial(

@@ -11,6 +11,7 @@ from benchmarks.exchange.mesh import ASYNC, BLOCKING, SHUFFLE
 from benchmarks.settings import Settings
 
 BATCH_ROWS = (1024, 8192, 65_536)
+MEAN = "Geometric mean"
 MEAN_TARGETS = {ASYNC: 1.25, BLOCKING: 1.2, SHUFFLE: 1.2}
 CASE_TARGET = 0.95
 METHOD = f"""\
@@ -42,5 +43,5 @@ def contests(settings: Settings) -> Iterator[Contest]:
         for shape in SHAPES:
             title = f"Batches of {rows:,} rows: {shape}"
             yield cases.contest(title, Input(shape, rows), CASE_TARGET)
-    yield cases.means("Geometric mean", MEAN_TARGETS)
+    yield cases.means(MEAN, MEAN_TARGETS)
     yield cases.worst("The worst case", CASE_TARGET)

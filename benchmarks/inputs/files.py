@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -10,8 +11,7 @@ import duckdb
 import pyarrow.parquet as pq
 
 from benchmarks import data
-from benchmarks.batch.cores import cpu_seconds
-from benchmarks.contest import Contest, Contestant
+from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.parquet import (
     DUCKDB,
     ENTRIES,
@@ -85,3 +85,12 @@ def csv_file(settings: Settings) -> Path:
 
     scale = scaled(settings, CSV_SCALE)
     return data.generated(settings.cache / f"lineitem-sf{scale:g}-csv", write) / "lineitem.csv"
+
+
+def cpu_seconds(trial: Trial) -> Sample:
+    """The CPU time of the processes that ``trial`` waits for, and of those that they wait for."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    sample = trial()
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    seconds = after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime
+    return Sample(seconds, {"elapsed": sample.value})

@@ -15,11 +15,12 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pyarrow.fs import S3FileSystem, copy_files
 
-from benchmarks import data, objects
+from benchmarks import data
+from benchmarks.batch.verify import scan, verify
 from benchmarks.contest import Contest, Contestant, Sample, Trial
 from benchmarks.minio import minio
-from benchmarks.parquet import KEY, run_peer, scaled
-from benchmarks.process import Child, ChildError
+from benchmarks.parquet import KEY, PARTITIONS, WORKERS, run_peer, scaled
+from benchmarks.process import Child, ChildError, laminar_command, run_command
 from benchmarks.settings import Settings
 from tests.storage.relay import Relay
 
@@ -28,6 +29,7 @@ TUNING = dict.fromkeys(
     ("POLARS_CONCURRENCY_BUDGET", "POLARS_MAX_CONCURRENT_SCANS", "POLARS_ROW_GROUP_PREFETCH_SIZE"),
     "64",
 )
+SOURCE, OUTPUT = "s3://lake/lineitem", "s3://lake/out"
 DELAY_S, TIMEOUT_SECONDS = 0.03, 300.0
 REQUESTS, FIRST_REQUESTS = "requests", "requests of the first run"
 SCAN = "select sum(l_extendedprice), sum(l_discount) from t where l_shipdate >= date '1994-01-01'"
@@ -116,7 +118,7 @@ def _query(query: str, source: Path, name: str, settings: Settings) -> Iterator[
     with _slow_store(source, name, settings) as (relay, _):
         with _environment(relay, name):
             entry = f"bucket_queries:{'with_laminar' if name == OURS else 'with_polars'}"
-            child = Child(entry, settings.logs, query=query, source=objects.SOURCE)
+            child = Child(entry, settings.logs, query=query, source=SOURCE)
         try:
             _, first_requests = run()
             yield trial
@@ -130,11 +132,18 @@ def _shuffle(source: Path, name: str, settings: Settings) -> Iterator[Trial]:
         relay.requests.clear()
         with _environment(relay, name):
             if name == OURS:
-                sample = objects.run_laminar("--threads")
+                seconds = run_command(command, timeout_seconds=TIMEOUT_SECONDS).seconds
             else:
-                sample = run_peer("polars:parquet", objects.SOURCE, KEY, objects.OUTPUT, settings)
-        objects.check_output(name, lake, source, settings.scratch / "s3" / "out")
-        return Sample(sample.value, {REQUESTS: len(relay.requests)})
+                seconds = run_peer("polars:parquet", SOURCE, KEY, OUTPUT, settings).value
+        copy = settings.scratch / "s3" / "out"
+        copy.mkdir()
+        copy_files("lake/out", str(copy), source_filesystem=lake)
+        verify(f"{name} on S3", copy, f"from {scan(source)}")
+        lake.delete_dir("lake/out")
+        shutil.rmtree(copy)
+        return Sample(seconds, {REQUESTS: len(relay.requests)})
 
+    command = [*laminar_command(), "shuffle", SOURCE, "--by", KEY, "--out", OUTPUT, "--json"]
+    command += ["--partitions", str(PARTITIONS), "--threads", str(WORKERS)]
     with _slow_store(source, name, settings) as (relay, lake):
         yield trial

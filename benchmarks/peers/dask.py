@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,8 +10,6 @@ from typing import Any
 import dask
 import dask.dataframe as dd
 from distributed import Client, LocalCluster, wait
-from fsspec.implementations.arrow import ArrowFSWrapper
-from pyarrow.fs import S3FileSystem
 
 from benchmarks.child import Link
 
@@ -42,20 +39,7 @@ def _cluster(workers: int, scratch: str) -> Iterator[Client]:
 
 def _read(source: str, **options: Any) -> Any:
     # A partition for a few row groups each, as Dask's own guide advises for large files.
-    return dd.read_parquet(
-        source,
-        split_row_groups="adaptive",
-        blocksize="32MiB",
-        filesystem=_filesystem(source),
-        **options,
-    )
-
-
-def _filesystem(path: str) -> Any:
-    """The filesystem for ``path``. Dask's default for S3 requires a different botocore version."""
-    if not path.startswith("s3://"):
-        return "fsspec"
-    return ArrowFSWrapper(S3FileSystem(endpoint_override=os.environ["AWS_ENDPOINT_URL"]))
+    return dd.read_parquet(source, split_row_groups="adaptive", blocksize="32MiB", **options)
 
 
 def repartition(
@@ -93,7 +77,5 @@ def parquet(
     with _cluster(workers, scratch):
         started = time.monotonic()
         frame = _read(source).shuffle(by, npartitions=partitions)
-        frame.to_parquet(
-            output, compression="snappy", write_index=False, filesystem=_filesystem(output)
-        )
+        frame.to_parquet(output, compression="snappy", write_index=False)
         link.report(seconds=time.monotonic() - started)

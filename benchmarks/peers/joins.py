@@ -112,7 +112,7 @@ def _dask(orders: str, items: str, output: str, scratch: str) -> Started:
 def _spark(orders: str, items: str, output: str, scratch: str) -> Started:
     from benchmarks.peers.spark import _session
 
-    with _session(f"local[{WORKERS}]", orders, scratch) as spark:
+    with _session(f"local[{WORKERS}]", scratch) as spark:
         spark.conf.set("spark.sql.shuffle.partitions", 4 * WORKERS)
         query = QUERY.format(orders=f"parquet.`{orders}`", items=f"parquet.`{items}`")
         yield lambda: spark.sql(query).write.parquet(output, compression="snappy")

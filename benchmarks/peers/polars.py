@@ -27,14 +27,6 @@ def parquet(
     link.report(seconds=time.monotonic() - started)
 
 
-def one_day(link: Link, *, source: str, day: int) -> None:
-    """Sum one partition of a folder in S3."""
-    import polars as pl
-
-    rows = pl.scan_parquet(f"{source}/", hive_partitioning=True).filter(day=day)
-    link.report(total=rows.select(pl.sum("v")).collect().item())
-
-
 def repartition(
     link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
 ) -> None:

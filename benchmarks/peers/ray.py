@@ -60,27 +60,3 @@ def repartition(
 def _write_blocks(shuffled: Any, output: str) -> None:
     for number, block in enumerate(shuffled.to_arrow_refs()):
         pq.write_table(ray.get(block), f"{output}/part-{number}.parquet")
-
-
-def parquet(
-    link: Link,
-    *,
-    source: str,
-    by: str,
-    partitions: int,
-    workers: int,
-    output: str,
-    scratch: str,
-    by_disk: bool = False,
-) -> None:
-    """Read, shuffle and write once."""
-    with _cluster(workers) as context:
-        context.use_disk_based_hash_shuffle = by_disk
-        started = time.monotonic()
-        ray.data.read_parquet(source).repartition(partitions, keys=[by]).write_parquet(output)
-        link.report(seconds=time.monotonic() - started)
-
-
-def parquet_by_disk(link: Link, **parameters: Any) -> None:
-    """The same with a disk-based shuffle."""
-    parquet(link, **parameters, by_disk=True)

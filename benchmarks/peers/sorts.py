@@ -33,7 +33,7 @@ def _laminar(source: str, output: str, scratch: str, _: int) -> None:
 def _spark(source: str, output: str, scratch: str, size_bytes: int) -> None:
     from benchmarks.peers.spark import _session
 
-    with _session(f"local[{THREADS}]", "", scratch, memory=f"{THREADS}g") as spark:
+    with _session(f"local[{THREADS}]", scratch, memory=f"{THREADS}g") as spark:
         spark.conf.set("spark.sql.files.maxPartitionBytes", "128m")
         spark.conf.set("spark.sql.shuffle.partitions", -(-size_bytes // SPARK_PARTITION_BYTES))
         spark.read.parquet(source).createOrReplaceTempView("records")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import time
 from typing import Any
@@ -14,35 +13,16 @@ DRIVER_MEMORY = "8g"
 EXECUTOR_MEMORY_MIB = 4096
 
 
-def _s3() -> dict[str, str]:
-    """Settings for S3, as Spark's guide to object stores advises."""
-    s3a, cloud = "spark.hadoop.fs.s3a", "org.apache.spark.internal.io.cloud"
-    return {
-        "spark.jars": os.environ["SPARK_S3_JARS"],
-        "spark.hadoop.fs.s3.impl": "org.apache.hadoop.fs.s3a.S3AFileSystem",
-        f"{s3a}.endpoint": os.environ["AWS_ENDPOINT_URL"],
-        f"{s3a}.endpoint.region": os.environ["AWS_REGION"],
-        f"{s3a}.path.style.access": "true",
-        # Without these, what is written is copied once more.
-        f"{s3a}.committer.name": "magic",
-        "spark.sql.sources.commitProtocolClass": f"{cloud}.PathOutputCommitProtocol",
-        "spark.sql.parquet.output.committer.class": f"{cloud}.BindingParquetOutputCommitter",
-    }
-
-
 def _session(
-    master: str, source: str, scratch: str, *, compress: bool = True, memory: str = DRIVER_MEMORY
+    master: str, scratch: str, *, compress: bool = True, memory: str = DRIVER_MEMORY
 ) -> Any:
     from pyspark.sql import SparkSession
 
     if shutil.which("java") is None:
         raise PeerMissing("Spark needs Java, and no java is on the PATH")
-    builder = SparkSession.builder.master(master)
-    if source.startswith("s3://"):
-        for name, value in _s3().items():
-            builder = builder.config(name, value)
     return (
-        builder.config("spark.driver.memory", memory)
+        SparkSession.builder.master(master)
+        .config("spark.driver.memory", memory)
         .config("spark.driver.bindAddress", "127.0.0.1")
         .config("spark.driver.host", "127.0.0.1")
         .config("spark.ui.enabled", "false")
@@ -63,7 +43,7 @@ def repartition(
 
     A local checkpoint keeps Spark's own rows, which ``cache`` would convert to columns and back.
     """
-    spark = _session(f"local[{workers}]", source, scratch, compress=False)
+    spark = _session(f"local[{workers}]", scratch, compress=False)
     try:
         frame = spark.read.parquet(source).localCheckpoint()
         link.report(ready=True)
@@ -84,7 +64,7 @@ def bucket_by(
     link: Link, *, source: str, by: str, partitions: int, workers: int, scratch: str
 ) -> None:
     """On each request, write a bucketed table with one file per bucket."""
-    spark = _session(f"local[{workers}]", source, scratch)
+    spark = _session(f"local[{workers}]", scratch)
     try:
         link.report(ready=True)
         while (request := link.receive()) is not None:
@@ -115,7 +95,7 @@ def parquet_by_processes(
 def _write(
     link: Link, master: str, source: str, by: str, partitions: int, output: str, scratch: str
 ) -> None:
-    spark = _session(master, source, scratch)
+    spark = _session(master, scratch)
     try:
         started = time.monotonic()
         frame = spark.read.parquet(source).repartition(partitions, by)

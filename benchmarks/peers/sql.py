@@ -100,7 +100,7 @@ def spark_views(spark: Any, tables: Tables) -> Callable[[str], list[tuple[Any, .
 def _spark(tables: Tables, scratch: str) -> Started:
     from benchmarks.peers.spark import _session
 
-    with _session(f"local[{CORES}]", "", scratch) as spark:
+    with _session(f"local[{CORES}]", scratch) as spark:
         spark.conf.set("spark.sql.shuffle.partitions", 8 * CORES)
         spark.conf.set("spark.sql.autoBroadcastJoinThreshold", "64m")
         yield spark_views(spark, tables)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import psutil
 
 from benchmarks.child import Link
-from benchmarks.peers.sql import Tables, rows_of, spark_views
+from benchmarks.peers.sql import Tables, rows_of
 
 KILL_AT = 0.7
 STOPPED_S, RUNNING_S = 0.45, 0.05
@@ -129,18 +129,5 @@ def _datafusion(tables: Tables, _: str, workers: int, threads: int, __: int) -> 
     yield Engine(lambda text: rows_of(context.sql(text).to_arrow_table()), "")
 
 
-def _spark(tables: Tables, scratch: str, workers: int, threads: int, mib: int) -> Iterator[Engine]:
-    import pyspark
-
-    from benchmarks.peers.spark import _session
-
-    os.environ |= {"SPARK_HOME": pyspark.__path__[0], "SPARK_LOCAL_IP": "127.0.0.1"}
-    with _session(f"local-cluster[{workers},{threads},{threads * mib}]", "", scratch) as spark:
-        spark.conf.set("spark.sql.shuffle.partitions", 8 * workers * threads)
-        yield Engine(
-            spark_views(spark, tables), "org.apache.spark.executor.CoarseGrainedExecutorBackend"
-        )
-
-
 _FAULTS = {"kill": _kill, "stall": _stall}
-_ENGINES: dict[str, Any] = {"Laminar": _laminar, "DataFusion": _datafusion, "Spark": _spark}
+_ENGINES: dict[str, Any] = {"Laminar": _laminar, "DataFusion": _datafusion}

@@ -13,7 +13,7 @@ import pytest
 
 from benchmarks import __main__ as command
 from benchmarks import consensus, document, headlines, namespace, saved
-from benchmarks.batch import sql_tpcds
+from benchmarks.batch import sql_clusters
 from benchmarks.contest import Contest, Contestant, Outcome, Sample, run_contest
 from benchmarks.process import child_environment
 from benchmarks.settings import Settings
@@ -53,7 +53,7 @@ def test_a_section_has_the_latest_result_without_its_target(tmp_path):
     for outcome in (failover(tmp_path, 1.0, 7.0), loss, Outcome(loss.contest)):
         saved.save(tmp_path, "consensus", outcome)
     page = document.build(tmp_path, ROOT)[ROOT / "docs/benchmarks/cluster.md"]
-    assert "| Laminar's log | 4.00 | 2 |  |\n|  | etcd | 1.00 | 2 | **0.25** (0.25-0.25) |" in page
+    assert "| Laminar's log | 4.00 |  |\n|  | etcd | 1.00 | **0.25** (0.25-0.25) |" in page
     assert "No result in *Replicated log: writes to three nodes* for: Laminar's log; etcd." in page
     assert "MISSED" not in page
 
@@ -66,7 +66,7 @@ def test_the_pages_and_the_readme_are_those_of_the_saved_results():
         if path.parent.name == "benchmarks":
             assert not re.search(r"\b(targets?|(earlier|previous) release)\b", text)
             assert all(line.count(" | ") < 8 for line in text.splitlines()), path.name
-    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 13
+    assert document.README_TABLE.search((ROOT / "README.md").read_text())[0].count("\n") == 14
 
 
 @pytest.mark.slow
@@ -115,7 +115,7 @@ def test_no_headline_of_a_single_trial_has_a_range():
         outcomes = document.outcomes(name, saved.load(RESULTS, name))
         sections[name] = [run_contest(without_work(outcome.contest), 1) for outcome in outcomes]
     table = headlines.table(sections, dict.fromkeys(sections, "link"))
-    assert "32 workers of 1 thread: 3.00 × the CPU time" in table
+    assert "| 3.00 × the CPU time without a loss" in table
     assert not re.search(r"\([\d.]+-[\d.]+\)", table)
 
 
@@ -131,13 +131,14 @@ def test_each_headline_has_at_least_three_trials(name):
 
 
 def test_the_flag_for_headlines_runs_no_other_contest(tmp_path, monkeypatch):
-    contests = sql_tpcds.contests
+    contests = sql_clusters.contests
     monkeypatch.setattr(
-        sql_tpcds, "contests", lambda settings: map(without_work, contests(settings))
+        sql_clusters, "contests", lambda settings: map(without_work, contests(settings))
     )
     monkeypatch.setattr(sys, "argv", ["benchmarks", "--headlines", f"--results={tmp_path}"])
-    assert command.run("batch.sql_tpcds", command.arguments())
-    assert list(saved.load(tmp_path, "batch.sql_tpcds")) == ["TPC-DS SF 10"]
+    assert command.run("batch.sql_clusters", command.arguments())
+    (title,) = saved.load(tmp_path, "batch.sql_clusters")
+    assert "loses one of eight workers" in title
 
 
 def test_result_is_saved_before_the_next_contest(tmp_path, monkeypatch):

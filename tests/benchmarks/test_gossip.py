@@ -89,9 +89,9 @@ def test_each_measure_is_a_row(monkeypatch) -> None:
     outcome = run_contest(contest([1.0, 2.0], [4.0, 6.0], (0, 0)), 2)
     rows = [line.split("|")[1:-1] for line in to_markdown([outcome]).splitlines()]
     cells = [[cell.strip() for cell in row] for row in rows if row]
-    assert cells[0] == [f"{outcome.contest.title}; 2 trials", "us", "them", "Ratio to them"]
+    assert cells[0] == [outcome.contest.title, "us", "them", "Ratio against them"]
     assert cells[2:] == [
-        ["seconds", "1.50 (1.00-2.00)", "5.00 (4.00-6.00)", "3.50 (3.00-4.00)"],
+        ["seconds", "1.50", "5.00", "3.50 (3.00-4.00)"],
         ["rate", "10.00", "10.00", "1.00 (1.00-1.00)"],
         ["wrong", "0.00", "0.00", "1.00 (1.00-1.00)"],
         ["other", "1.00", "1.00", ""],

@@ -1,12 +1,12 @@
-"""The instruments of the many-core contests, on programs whose answer is known."""
+"""The instruments of the contests, on programs whose answer is known."""
 
 import subprocess
 import sys
 
 import pytest
 
-from benchmarks.batch.cores import cpu_seconds
 from benchmarks.contest import Contest, Contestant, Sample, run_contest
+from benchmarks.inputs.files import cpu_seconds
 from benchmarks.report import to_text
 
 BURN = "import time\nwhile time.process_time() < 0.3: pass"
