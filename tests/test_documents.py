@@ -80,9 +80,10 @@ def test_links_to_pages_and_headings_resolve(page):
         assert not anchor or anchor in anchors(target), f"{page.name} points at {path}#{anchor}"
 
 
-def test_only_the_upgrade_page_names_the_commits_of_releases():
-    naming = [it.name for it in PAGES if any(commit in it.read_text() for commit in RELEASES)]
-    assert naming == ["upgrading.md"]
+@pytest.mark.parametrize("page", [*PROJECT_PAGES, *PAGES], ids=lambda page: page.name)
+def test_only_the_changelog_names_an_earlier_release(page):
+    text = page.read_text()
+    assert not [commit for commit in RELEASES if commit[:7] in text]
 
 
 @pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here")
