@@ -54,6 +54,11 @@ def test_each_step_of_the_tutorial_shows_its_output():
     assert "SIGKILL" in steps[-1][1]
 
 
+def test_each_option_of_the_commands_is_listed_once():
+    rows = re.findall(r"(?m)^\| `--.*", (ROOT / "docs/reference/commands.md").read_text())
+    assert len(rows) == len(set(rows)) > 50
+
+
 def test_shown_output_is_compared_line_by_line():
     printed = "progress\n  7 rows in 0.3 s\na.b"
     assert missing_lines("7  rows in …\n\n8 rows in …\n7 rows\na.*", printed) == [
