@@ -113,7 +113,8 @@ class BusConnection:
                 try:
                     ending = await self._read(decoder, frames)
                 except StreamError as error:
-                    ending = Ending(str(self._watchdog.cause(error)), False, self._watchdog.symptom)
+                    symptom = self._watchdog.keepalive.symptom
+                    ending = Ending(str(self._watchdog.cause(error)), False, symptom)
                 except ProtocolError as error:
                     ending = Ending(f"{self.peer} was disconnected: {error}")
                 except Exception as error:  # noqa: BLE001 - an internal bug; logged

@@ -32,7 +32,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Generic, TypeAlias, TypeVar
 
 from laminar.config import ABORTED_CHECKPOINTS_MAX
@@ -72,33 +72,22 @@ Held: TypeAlias = deque[tuple[Item, int]]
 """Queued items, each with its size."""
 
 
+@dataclass(slots=True, eq=False)
 class _Input(Generic[Item]):
     """The state of one incarnation of an input; it takes part in alignment once it is live."""
 
-    __slots__ = (
-        "blocked",
-        "delivered",
-        "held",
-        "held_bytes",
-        "leaving",
-        "overtaken",
-        "peer",
-        "watermark",
-    )
-
-    def __init__(self, peer: NodeId) -> None:
-        self.peer = peer
-        self.held: Held[Item] = deque()
-        self.held_bytes = 0
-        self.blocked = False
-        """Whether the input has delivered the barrier that is being aligned."""
-        self.leaving = False
-        """Whether the input's final item is already queued."""
-        self.delivered = -1
-        """The newest checkpoint the input has delivered a barrier of."""
-        self.overtaken = -1
-        """The newest checkpoint whose barrier was emitted before this input delivered it."""
-        self.watermark: int | None = None
+    peer: NodeId
+    held: Held[Item] = field(default_factory=deque)
+    held_bytes: int = 0
+    blocked: bool = False
+    """Whether the input has delivered the barrier that is being aligned."""
+    leaving: bool = False
+    """Whether the input's final item is already queued."""
+    delivered: int = -1
+    """The newest checkpoint the input has delivered a barrier of."""
+    overtaken: int = -1
+    """The newest checkpoint whose barrier was emitted before this input delivered it."""
+    watermark: int | None = None
 
     def hold(self, item: Item, size: int, last: bool) -> None:
         """Queue ``item``."""

@@ -2,22 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import TypeAlias, TypeVar
+
+import anyio
 
 from laminar.errors import FanOutError, LaminarError
 
 Key = TypeVar("Key", bound=str)
+Action: TypeAlias = Callable[[], Awaitable[None]]
 
 
-async def collect(
-    failures: dict[Key, LaminarError], key: Key, action: Callable[[], Awaitable[None]]
-) -> None:
-    """Run ``action``, and record a ``LaminarError`` that it raises under ``key``."""
-    try:
-        await action()
-    except LaminarError as error:
-        failures[key] = error
+async def run_all(actions: Iterable[tuple[Key, Action]]) -> dict[Key, LaminarError]:
+    """Run ``actions`` concurrently, and return each ``LaminarError`` under its action's key."""
+    failures: dict[Key, LaminarError] = {}
+
+    async def run(key: Key, action: Action) -> None:
+        try:
+            await action()
+        except LaminarError as error:
+            failures[key] = error
+
+    async with anyio.create_task_group() as tasks:
+        for key, action in actions:
+            tasks.start_soon(run, key, action)
+    return failures
 
 
 def raise_failures(what: str, failures: Mapping[Key, LaminarError]) -> None:

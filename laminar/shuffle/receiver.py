@@ -6,9 +6,10 @@ import logging
 import random
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
 from dataclasses import replace
+from itertools import count
 from typing import Any, Self
 
 import anyio
@@ -18,6 +19,7 @@ from laminar.cluster.kv import SHUFFLE_ADDR_KEY, ClusterKv
 from laminar.config import ShuffleConfig
 from laminar.config.arguments import checks_arguments
 from laminar.errors import (
+    NAMED_MAX,
     ChannelClosedError,
     ClosedError,
     PeerLostError,
@@ -35,9 +37,8 @@ from laminar.shuffle.inbound.connection import InboundConnection
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.inbox_registry import Inboxes
 from laminar.shuffle.inbound.items import Envelope
-from laminar.shuffle.inbound.memory_watcher import watch_memory
 from laminar.shuffle.inbound.session import InboundSession
-from laminar.shuffle.inbound.session_table import Peers
+from laminar.shuffle.inbound.unopened import UnopenedExchanges
 from laminar.shuffle.peer_events import PeerEvent, PeerState, PeerStates
 from laminar.shuffle.statistics import PeerStatistics, ReceiverStatistics
 from laminar.support.async_only import AsyncOnly
@@ -93,8 +94,8 @@ class ShuffleReceiver(AsyncOnly):
         self._advertise = advertise
         self._kv = kv
         self._incarnation = Incarnation(time.time_ns() if incarnation is None else incarnation)
-        self._peers = Peers(self.config, self._mailbox_of)
-        self._inboxes = Inboxes(_NOT_OPEN, self._peers.budget)
+        self._inboxes = Inboxes(self.config, _NOT_OPEN)
+        self._peers = self._inboxes.peers
         self._connections: dict[NodeId, InboundConnection] = {}
         self._timers: dict[NodeId, anyio.CancelScope] = {}
         """The reconnect timer of each disconnected peer; cancelled when it reconnects."""
@@ -154,7 +155,7 @@ class ShuffleReceiver(AsyncOnly):
         self._stack.callback(GIL_MONITOR.restore)
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._inboxes.close("")
-        self._tasks.start_soon(watch_memory, self.config, self._peers, self._inboxes)
+        self._tasks.start_soon(self._watch_memory)
         try:
             if self._own_acceptor:
                 await self._stack.enter_async_context(self.acceptor)
@@ -204,6 +205,25 @@ class ShuffleReceiver(AsyncOnly):
                 why,
             )
 
+    async def _watch_memory(self) -> None:
+        """Run until cancelled. Time is counted in ticks, so that a local stall ages nothing."""
+        inboxes, budget = self._inboxes, self._peers.budget
+        interval_s = self.config.keepalive_interval_s / 4
+        unopened = UnopenedExchanges(self.config, budget.pool_bytes)
+        for tick in count(1):
+            await anyio.sleep(interval_s)
+            budget.tick(inboxes.queued_channels)
+            queued = inboxes.unclaimed.queued_channels()
+            if names := unopened.check(queued, inboxes.blocked(), tick * interval_s):
+                inboxes.drop_unopened(set(names))
+                listed = ", ".join(map(repr, names[:NAMED_MAX]))
+                _log.warning(
+                    "dropped the rows of %s: not opened on this node for %g s, and later exchanges "
+                    "need the room. A consumer that still opens one gets an error",
+                    listed + " and others" * (len(names) > NAMED_MAX),
+                    unopened.stale_s,
+                )
+
     # -- receiving -----------------------------------------------------------------------
 
     @property
@@ -233,22 +253,7 @@ class ShuffleReceiver(AsyncOnly):
     def channel(self, name: str) -> Inbox:
         """Claim the channel ``name`` of all peers; only the returned inbox delivers it."""
         control.check_channel_name(name)
-        return self._inboxes.claim(name, self._peers.sessions.values())
-
-    def open_exchange(self, name: str, epoch: int, inputs: Collection[NodeId]) -> Inbox:
-        """The receiving end of an :class:`~laminar.Exchange`, which waits for ``inputs``.
-
-        Closes its earlier epochs. Raises :class:`~laminar.errors.ConfigError` if it is already open
-        or this epoch is closed.
-        """
-        return self._inboxes.open_exchange(name, epoch, inputs, self._peers.sessions.values())
-
-    def expect(self, channel: str, peer: NodeId, incarnation: int) -> None:
-        """Make the open exchange of ``channel`` wait for ``peer``.
-
-        Data and loss reports from before ``incarnation`` are dropped.
-        """
-        self._inboxes.expect(peer, channel, incarnation, self._peers.sessions.get(peer))
+        return self._inboxes.claim(name)
 
     def closed_by_peer(self, channel: str, error: ChannelClosedError) -> None:
         """Record that a peer left the exchange of ``channel``, or skipped this epoch.
@@ -300,13 +305,6 @@ class ShuffleReceiver(AsyncOnly):
             self._timers.pop(peer).cancel()
             self._end(session, PeerState.LOST, str(error), PeerLostError(str(error), peer=peer))
 
-    def close_exchange(self, channel: str, failure: str = "") -> None:
-        """Drop the buffered data of the exchange of ``channel``, and notify its peers."""
-        self._inboxes.close_exchange(channel, self._peers.sessions.values(), failure)
-
-    def _mailbox_of(self, peer: NodeId, channel: str) -> Inbox:
-        return self._inboxes.opened(self._peers.sessions[peer], channel)
-
     def is_alive(self, peer: str) -> bool:
         """Whether there is currently a working connection from ``peer``."""
         return self._peer_states.is_connected(node_id(peer))
@@ -339,14 +337,14 @@ class ShuffleReceiver(AsyncOnly):
     ) -> None:
         """Like :meth:`peer_died`, for those consumers of ``channels`` that still wait."""
         channels &= self._inboxes.awaiting(node, incarnation)
-        connection, session = self._connections.get(node), self._peers.sessions.get(node)
+        connection = self._connections.get(node)
         if connection is not None and connection.session.incarnation <= incarnation:
             connection.session.awaiting = channels
             connection.cut()
             return
         kind, what = (PeerRestartedError, "restarted") if restarted else (PeerLostError, "died")
         error = kind(f"peer {node} {what}, according to other nodes", peer=node)
-        self._inboxes.notify_dead(channels, node, incarnation, session, error)
+        self._inboxes.notify_dead(channels, node, incarnation, error)
 
     def heard(self) -> dict[NodeId, float]:
         """When each connected peer was last heard from; see :meth:`ShuffleSender.heard`."""
@@ -414,7 +412,7 @@ class ShuffleReceiver(AsyncOnly):
             if self._connections.get(session.peer) is not connection:
                 return  # a newer connection has taken over
             del self._connections[session.peer]
-            session.disconnected(fell_silent=connection.watchdog.dead)
+            session.disconnected(fell_silent=connection.watchdog.keepalive.dead)
         if isinstance(outcome, Close):
             self._end(session, PeerState.LEFT, outcome.reason, outcome)
         elif isinstance(outcome, ProtocolError):

@@ -6,7 +6,7 @@ import logging
 import random
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import partial
 from threading import Lock
@@ -22,12 +22,12 @@ from laminar.config import ShuffleConfig
 from laminar.config.arguments import checks_arguments
 from laminar.errors import (
     Backpressure,
-    ChannelClosedError,
     ClosedError,
     ConfigError,
     FanOutError,
     LaminarError,
-    RemoteError,
+    PeerLostError,
+    PeerUnreachableError,
     StreamBrokenError,
     UnknownPeerError,
 )
@@ -36,13 +36,12 @@ from laminar.net.address import parse_addr
 from laminar.net.stream import Network
 from laminar.net.tasks import leave
 from laminar.security.keyring import Keyring
-from laminar.shuffle.fan_out import collect, raise_failures
+from laminar.shuffle.fan_out import raise_failures, run_all
 from laminar.shuffle.outbound.broadcast import Sendable, check_message
 from laminar.shuffle.outbound.budget import SendBudget
 from laminar.shuffle.outbound.channel import OutboundChannel
-from laminar.shuffle.outbound.closing import close_link
 from laminar.shuffle.outbound.connection import Link
-from laminar.shuffle.outbound.link_statistics import statistics_of
+from laminar.shuffle.outbound.connector import SenderContext
 from laminar.shuffle.outbound.session import OutboundSession
 from laminar.shuffle.peer_events import PeerEvent, PeerStates
 from laminar.shuffle.statistics import SenderStatistics
@@ -92,7 +91,6 @@ class ShuffleSender(AsyncOnly):
         self.config = config or ShuffleConfig()
         self._credentials = Credentials(self.config, keyring, network)
         self._kv = kv
-        self._rng = rng or secrets.SystemRandom()
         self.incarnation = Incarnation(time.time_ns() if incarnation is None else incarnation)
         """This process's incarnation, which new sessions use. It may be increased: a receiver
         that has a session of a higher one, as after a backward clock step, rejects it."""
@@ -101,21 +99,20 @@ class ShuffleSender(AsyncOnly):
         self._budget = SendBudget(self.config)
         self._addresses: dict[NodeId, str] = {}
         self._links: dict[str, Link] = {}
-        self.closed_by_peer: dict[str, Callable[[ChannelClosedError], None]] = {}
-        """Callbacks by channel, invoked as soon as a peer closes it, without waiting for a send."""
-        self._loss_callbacks: dict[str, Callable[[RemoteError, int], None]] = {}
-        """Callbacks by channel, invoked with its loss and its last consumed frame number."""
-        self._reverse_loss_callbacks: dict[str, Callable[[RemoteError], None]] = {}
-        """Callbacks by channel, invoked when a peer cannot deliver that channel to this node."""
-        self._report_loss: Callable[[str, RemoteError], None] = lambda _channel, _error: None
-        """Reports a channel of a failed link to its peer, by another path; set by exchanges."""
-        self._step_flushes: dict[str, Callable[[], None]] = {}
-        """Callbacks by channel, which queue the rows that its exchange has collected."""
         self._collecting = Lock()
-        """Guards those rows and their count in the budget: any thread may add to them."""
+        """Guards the rows that exchanges collect, and their count in the budget, for any thread."""
         self._rounds = 0
         """The highest round of any ended link; a peer may remember it and reject lower ones."""
         self._peer_states = PeerStates(self.config.peers_max)
+        self._context = SenderContext(
+            self.local_id,
+            self.config,
+            self._credentials.network,
+            rng or secrets.SystemRandom(),
+            self._resolve,
+            lambda: self.incarnation,
+            self._peer_states,
+        )
         self._tasks: TaskGroup | None = None
         self.closed = False
         """Whether nothing can be sent any more."""
@@ -240,22 +237,6 @@ class ShuffleSender(AsyncOnly):
         link.session.channel(channel).kept = True
         link.wake_writer()
 
-    def _set_fingerprint(self, peer: str, channel: str, fingerprint: Mapping[str, str]) -> None:
-        """For exchanges: describe the partitioner behind ``channel`` to ``peer``."""
-        if fingerprint and (link := self._links.get(peer)) is not None:
-            link.session.set_fingerprint(channel, fingerprint)
-            link.wake_writer()
-
-    def _is_unreported(self, channel: str, error: RemoteError) -> bool:
-        """For exchanges: whether no call has raised the loss ``error`` of ``channel`` yet."""
-        link = self._links.get(error.peer)
-        return link is not None and link.session.losses.pending(channel, error)
-
-    async def _wait_consumed(self, peer: str, channel: str) -> None:
-        """For exchanges: wait until ``peer`` has consumed ``channel``; raises its loss."""
-        if (link := self._links.get(peer)) is not None:
-            await link.wait_consumed(channel)
-
     @checks_arguments()
     def close_channel(
         self, peer: str, channel: str, *, drop: bool = False, failure: str = ""
@@ -270,17 +251,6 @@ class ShuffleSender(AsyncOnly):
         if link is not None:
             link.release(channel, drop=drop, failure=failure)
 
-    def _hand_over(self, peer: NodeId, channel: str) -> None:
-        """For exchanges: close the ended ``channel``; a flush or the exit raises its loss."""
-        if (link := self._links.get(peer)) is not None:
-            link.session.hand_over(channel)
-            link.wake_writer()
-
-    def _supersede(self, exchange: str, epoch: int) -> None:
-        """For exchanges: ``epoch`` begins, and makes up for the losses of earlier epochs."""
-        for link in self._links.values():
-            link.session.supersede(exchange, epoch)
-
     @checks_arguments()
     async def fan_out_barrier(self, peers: Iterable[str], barrier: CheckpointBarrier) -> None:
         """Send ``barrier`` on every open channel to each of ``peers``, behind their data.
@@ -289,25 +259,17 @@ class ShuffleSender(AsyncOnly):
         that failed are reported together as :class:`~laminar.errors.FanOutError`.
         """
         self._flush_steps()
-        failures: dict[str, LaminarError] = {}
-        async with anyio.create_task_group() as tasks:
-            for peer in dict.fromkeys(node_id(peer) for peer in peers):
-                action = partial(self._send_barrier, peer, barrier)
-                tasks.start_soon(collect, failures, peer, action)
-        if failures:
+        sends = {peer: partial(self._send_barrier, peer, barrier) for peer in map(node_id, peers)}
+        if failures := await run_all(sends.items()):
             raise FanOutError(f"barrier {barrier.checkpoint_id}", failures)
 
     async def _send_barrier(self, peer: NodeId, barrier: CheckpointBarrier) -> None:
         link = await self._open(peer)
         link.session.losses.check_all()
         channels = link.session.channels.values()
-        open_channels = [c.name for c in channels if not (c.ended or c.is_probe)]
-        failures: dict[str, LaminarError] = {}
-        async with anyio.create_task_group() as tasks:
-            for name in open_channels or [DEFAULT_CHANNEL]:
-                action = partial(self.send_to, peer, Barrier(barrier, name))
-                tasks.start_soon(collect, failures, name, action)
-        raise_failures(f"barrier {barrier.checkpoint_id} to {peer}", failures)
+        names = [c.name for c in channels if not (c.ended or c.is_probe)] or [DEFAULT_CHANNEL]
+        sends = [(name, partial(self.send_to, peer, Barrier(barrier, name))) for name in names]
+        raise_failures(f"barrier {barrier.checkpoint_id} to {peer}", await run_all(sends))
 
     async def flush(self) -> None:
         """Wait until every peer has received everything sent to it so far.
@@ -317,13 +279,12 @@ class ShuffleSender(AsyncOnly):
         """
         self._check_open()
         self._flush_steps()
-        failures: dict[str, LaminarError] = {}
-        await self._flush(self._links, failures)
+        failures = await run_all((peer, link.flush) for peer, link in self._links.items())
         raise_failures("flush", failures)
 
     def _flush_steps(self) -> None:
-        for flush in list(self._step_flushes.values()):
-            flush()
+        for exchange in list(self._context.exchanges.values()):
+            exchange.flush()
 
     def is_alive(self, peer: str) -> bool:
         """Whether there is currently a working connection to ``peer``."""
@@ -363,7 +324,7 @@ class ShuffleSender(AsyncOnly):
         """Return a snapshot of the counters of all peers."""
         now, budget = anyio.current_time(), self._budget
         return SenderStatistics(
-            peers={link.session.peer: statistics_of(link, now) for link in self._links.values()},
+            peers={link.session.peer: link.statistics(now) for link in self._links.values()},
             certificates=self._credentials.statistics(),
             memory_bytes=budget.used_bytes + budget.collected_bytes + budget.parent_bytes,
         )
@@ -387,36 +348,10 @@ class ShuffleSender(AsyncOnly):
         session = OutboundSession(
             self.local_id, peer, self.incarnation, self.config, keyring, self._budget
         )
-        link = Link(
-            self.local_id,
-            session,
-            self.config,
-            self._credentials.network,
-            partial(self._resolve, peer),
-            self._rng,
-            lambda state, why: self._peer_states.note(peer, state, why, session.peer_incarnation),
-            lambda: self.incarnation,
-            self._on_stop,
-            self._on_loss,
-            lambda channel, error: self._report_loss(channel, error),  # noqa: PLW0108 - set later
-            self._on_reverse_loss,
-        )
         session.round = self._rounds
-        self._links[peer] = link
+        link = self._links[peer] = Link(session, self._context)
         tasks.start_soon(self._run, link)
         return link
-
-    def _on_stop(self, channel: str, error: ChannelClosedError) -> None:
-        if channel in self.closed_by_peer:
-            self.closed_by_peer[channel](error)
-
-    def _on_loss(self, channel: str, error: RemoteError, consumed: int) -> None:
-        if channel in self._loss_callbacks:
-            self._loss_callbacks[channel](error, consumed)
-
-    def _on_reverse_loss(self, channel: str, error: RemoteError) -> None:
-        if channel in self._reverse_loss_callbacks:
-            self._reverse_loss_callbacks[channel](error)
 
     async def _run(self, link: Link) -> None:
         """Run a link until the sender closes or the link expires, then remove it."""
@@ -445,11 +380,6 @@ class ShuffleSender(AsyncOnly):
 
     # -- closing -------------------------------------------------------------------------
 
-    async def _flush(self, links: Mapping[str, Link], failures: dict[str, LaminarError]) -> None:
-        async with anyio.create_task_group() as tasks:
-            for peer, link in links.items():
-                tasks.start_soon(collect, failures, peer, link.flush)
-
     async def _drain(self) -> dict[str, LaminarError]:
         """Flush and close all links; return the delivery failures by peer.
 
@@ -462,8 +392,50 @@ class ShuffleSender(AsyncOnly):
             link.take_no_more()
         async with anyio.create_task_group() as tasks:
             for link in links.values():
-                tasks.start_soon(close_link, link, self.config.close_timeout_s, failures)
+                tasks.start_soon(_close_link, link, self.config.close_timeout_s, failures)
         return failures
+
+
+async def _close_link(link: Link, limit_s: float, failures: dict[str, LaminarError]) -> None:
+    """Flush and close one link within ``limit_s``, extended while the peer is busy or cut off."""
+    peer = link.session.peer
+    flushed = has_warned = False
+    missing = ""  # what the peer lacked when the close was extended for an outage
+    while True:
+        with anyio.move_on_after(limit_s):
+            try:
+                await link.final_flush()
+            except LaminarError as cause:
+                failures[peer] = cause
+                if missing and isinstance(cause, PeerUnreachableError):
+                    why = f"{cause}. It may be missing {missing}"
+                    failures[peer] = PeerLostError(why, peer=peer)
+            flushed = True
+            await link.close("the sender is done")
+        if flushed:
+            return
+        if not link.session.outstanding:
+            continue  # the peer was just lost; the next flush reports it
+        if link.stalled:
+            continue  # the link recovers or fails within its own timeouts
+        if not link.busy and link.connector.outlasts_close:
+            missing = link.session.unconsumed or "an empty channel"
+            continue  # likewise
+        if not link.busy:
+            why = f": {link.last_error}" if link.last_error and not link.alive else ""
+            failures[peer] = error = PeerLostError(
+                f"peer {peer} did not acknowledge all messages within close_timeout_s "
+                f"({limit_s:g} s){why}. It may be missing {link.session.unconsumed}",
+                peer=peer,
+            )
+            link.report_undelivered(error)
+            return
+        if not has_warned:
+            has_warned = True
+            lacks = link.session.unconsumed
+            _log.warning(
+                "%s is busy, and may be missing %s: this sender is waiting for it", peer, lacks
+            )
 
 
 def _is_foreign(message: Sendable) -> bool:

@@ -36,15 +36,24 @@ class OutboundChannelStatistics(ChannelStatistics):
 
 
 @dataclass(frozen=True, slots=True)
-class LinkStatistics:
-    """A snapshot of what was sent to one peer."""
-
+class _ConnectionStatistics:
     alive: bool
     silent_s: float | None
     """Seconds since anything was last heard on the connection; None without one. See
     :meth:`ShuffleSender.heard <laminar.shuffle.sender.ShuffleSender.heard>` for its precision."""
     connections: int
     """Number of connections, including reconnections."""
+
+    @property
+    def reconnects(self) -> int:
+        """Connections after the first one."""
+        return max(0, self.connections - 1)
+
+
+@dataclass(frozen=True, slots=True)
+class LinkStatistics(_ConnectionStatistics):
+    """A snapshot of what was sent to one peer."""
+
     trouble: str
     """Why the last attempt to connect failed, or the last connection ended; empty if none did."""
     frames_sent: int
@@ -54,11 +63,6 @@ class LinkStatistics:
     channels: Mapping[str, OutboundChannelStatistics]
     bytes_unencoded: int = 0
     """What ``bytes_sent`` would be without compression; an estimate for ``lz4`` and ``zstd``."""
-
-    @property
-    def reconnects(self) -> int:
-        """Connections after the first one."""
-        return max(0, self.connections - 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,22 +77,12 @@ class SenderStatistics:
 
 
 @dataclass(frozen=True, slots=True)
-class PeerStatistics:
+class PeerStatistics(_ConnectionStatistics):
     """A snapshot of what was received from one peer."""
 
-    alive: bool
-    silent_s: float | None
-    """Seconds since anything was last heard on the connection; None without one."""
-    connections: int
-    """Number of connections, including reconnections."""
     duplicates: int
     """Duplicate frames dropped after a reconnection."""
     channels: Mapping[str, ChannelStatistics]
-
-    @property
-    def reconnects(self) -> int:
-        """Connections after the first one."""
-        return max(0, self.connections - 1)
 
 
 @dataclass(frozen=True, slots=True)

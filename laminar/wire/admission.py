@@ -41,7 +41,7 @@ class Admission:
     def refusal(self, now: float, spare: int = 0) -> str | None:
         """Admit a connection and return ``None``, or return the reason for rejecting it.
 
-        For an admitted connection, call :meth:`introduced` and then :meth:`left`. ``spare``
+        For an admitted connection, call :meth:`handshake_ended` and then :meth:`left`. ``spare``
         connections are admitted beyond the limit, for a purpose that does not count towards it.
         """
         if self.connections >= self._config.connections_max + spare:

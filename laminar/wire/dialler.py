@@ -16,7 +16,7 @@ from laminar.errors import (
     RemoteError,
     StreamError,
 )
-from laminar.model import Incarnation, NodeId, node_uri
+from laminar.model import Incarnation, NodeId
 from laminar.net.interfaces import source_host
 from laminar.net.link_failure import LinkEnds, Symptom
 from laminar.net.stream import ByteStream, stalled_at
@@ -25,6 +25,7 @@ from laminar.wire import control
 from laminar.wire.credentials import Credentials
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.frames import Frame, FrameDecoder, Kind
+from laminar.wire.handshake import check_certificate
 from laminar.wire.handshake_driver import introduce
 from laminar.wire.messages import Hello, Purpose
 from laminar.wire.probe import NO_INCARNATION
@@ -77,20 +78,14 @@ def describe_failure(error: Exception, budget: DialBudget, ends: LinkEnds) -> st
     return ends.describe(Symptom.BUSY) if budget.accepted else ends.explain(error)
 
 
+@dataclass(frozen=True, slots=True, eq=False)
 class Dialler:
     """Dials on behalf of one node."""
 
-    def __init__(
-        self,
-        local: NodeId,
-        incarnation: Incarnation,
-        config: ShuffleConfig,
-        credentials: Credentials,
-    ) -> None:
-        self._local = local
-        self._incarnation = incarnation
-        self._config = config
-        self._credentials = credentials
+    _local: NodeId
+    _incarnation: Incarnation
+    _config: ShuffleConfig
+    _credentials: Credentials
 
     async def dial(self, peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
         """Make one attempt, limited by ``budget``, to connect to ``peer`` at ``addr``.
@@ -111,9 +106,7 @@ class Dialler:
 
     async def _greet(self, stream: ByteStream, peer: NodeId, purpose: Purpose) -> Dialled:
         config = self._config
-        uris = await certified(stream)
-        if uris is not None and node_uri(config.cluster, peer) not in uris:
-            raise ProtocolError("certificate", f"the certificate does not identify {peer}")
+        check_certificate(config.cluster, peer, await certified(stream))
         hello = Hello(config.cluster, self._local, self._incarnation, round=1, purpose=purpose)
         (frame, *more), decoder = await introduce(stream, hello, self._credentials.keys)
         if frame.kind == Kind.CLOSE:

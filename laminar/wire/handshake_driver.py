@@ -46,13 +46,15 @@ async def introduce(
     return frames, decoder
 
 
-async def receive_frames(stream: ByteStream, decoder: FrameDecoder) -> list[Frame]:
+async def receive_frames(
+    stream: ByteStream, decoder: FrameDecoder, peer: str = "the other side"
+) -> list[Frame]:
     """The next frames, at least one."""
     frames: list[Frame] = []
     while not frames:
         count = await stream.receive_into(decoder.buffer())
         if count == 0:
-            raise StreamBrokenError("the other side closed the connection")
+            raise StreamBrokenError(f"{peer} closed the connection")
         frames = decoder.received(count)
     return frames
 

@@ -12,13 +12,14 @@ from typing import Final
 import anyio
 
 from laminar.errors import ConfigError, ProtocolError, StreamBrokenError
-from laminar.model import Incarnation, NodeId, node_id, node_uri
+from laminar.model import Incarnation, NodeId, node_id
 from laminar.net.stream import ByteStream
 from laminar.net.tls import certified
 from laminar.wire import control
 from laminar.wire.close_frame import close_frame
 from laminar.wire.credentials import Credentials
 from laminar.wire.frames import CONTROL_BODY_BYTES_MAX, Kind, encode_frame
+from laminar.wire.handshake import check_certificate
 from laminar.wire.handshake_driver import introduce, receive_frames
 from laminar.wire.messages import Hello, Purpose
 
@@ -95,9 +96,7 @@ class Prober:
             node = node_id(name.decode())
         except (ConfigError, UnicodeDecodeError) as error:
             raise ProtocolError("control", f"a status without a valid node id: {error}") from error
-        uri = node_uri(self._cluster, node)
-        if uris is not None and uri not in uris:
-            raise ProtocolError("certificate", f"the certificate of {node} lacks {uri}")
+        check_certificate(self._cluster, node, uris)
         return node
 
 

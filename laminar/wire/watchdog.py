@@ -21,7 +21,7 @@ class Watchdog:
         self._stream = stream
         self._ping = ping
         now = anyio.current_time()
-        self._keepalive = Keepalive(
+        self.keepalive = Keepalive(
             config.keepalive_interval_s, config.keepalive_timeout_s, now, config.busy_timeout_s
         )
         self._host_responded = False
@@ -30,11 +30,11 @@ class Watchdog:
 
     def record_receive(self) -> None:
         """Record that data has arrived."""
-        self._keepalive.received = True
+        self.keepalive.received = True
 
     def received_at(self, now: float) -> float:
         """When something last arrived; see :meth:`Keepalive.received_at`."""
-        return self._keepalive.received_at(now)
+        return self.keepalive.received_at(now)
 
     def alive_at(self, now: float) -> float:
         """When the peer last showed liveness, counting acknowledgements from its kernel.
@@ -51,11 +51,11 @@ class Watchdog:
     async def keep(self) -> None:
         """Ping while the connection is idle; close the stream and return once it is dead."""
         while True:
-            await anyio.sleep(self._keepalive.interval_s)
+            await anyio.sleep(self.keepalive.interval_s)
             now = anyio.current_time()
             self.alive_at(now)
             host_responded, self._host_responded = self._host_responded, False
-            verdict = self._keepalive.check(
+            verdict = self.keepalive.check(
                 now, host_responded=host_responded, stalled_at=stalled_at(self._stream)
             )
             if verdict is Verdict.PING:
@@ -66,12 +66,12 @@ class Watchdog:
 
     def cause(self, error: StreamError) -> StreamError:
         """Why the connection ended: ``error``, unless the keepalive timed out and closed it."""
-        return StreamBrokenError(self._keepalive.cause) if self.dead else error
+        return StreamBrokenError(self.keepalive.cause) if self.keepalive.dead else error
 
     def explain(self, error: StreamError, ends: LinkEnds) -> str:
         """Like :meth:`cause`, with the link and a remedy."""
-        if self.dead:
-            return ends.describe(self._keepalive.symptom, self._keepalive.cause)
+        if self.keepalive.dead:
+            return ends.describe(self.keepalive.symptom, self.keepalive.cause)
         return ends.explain(error)
 
     @property
@@ -82,26 +82,16 @@ class Watchdog:
     @property
     def stalled_s(self) -> float:
         """How long data had been stalled when the connection was closed for that; otherwise 0."""
-        return self._keepalive.stalled_s if self.large_packets_dropped else 0.0
+        return self.keepalive.stalled_s if self.large_packets_dropped else 0.0
 
     async def close_if_stalled(self, after_s: float) -> None:
         """Close the stream if its data is stalled in ``after_s``, ahead of the usual timeout."""
         await sleep_awake(after_s)
-        if self.stalled and not self.dead:
-            self._keepalive.time_out_stall()
+        if self.stalled and not self.keepalive.dead:
+            self.keepalive.time_out_stall()
             self._stream.close()
-
-    @property
-    def symptom(self) -> Symptom | None:
-        """Why the keepalive has timed out, if it has."""
-        return self._keepalive.symptom
 
     @property
     def large_packets_dropped(self) -> bool:
         """Whether the keepalive has timed out on a stall, while the peer's host responded."""
-        return self._keepalive.symptom is Symptom.LARGE_PACKETS
-
-    @property
-    def dead(self) -> bool:
-        """Whether the keepalive has timed out."""
-        return self._keepalive.dead
+        return self.keepalive.symptom is Symptom.LARGE_PACKETS

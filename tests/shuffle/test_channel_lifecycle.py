@@ -152,7 +152,7 @@ class Channels(RuleBasedStateMachine):
         assert self.released.isdisjoint(self.out.channels)
         assert self.inbound.channels.keys() == self.out.channels.keys()
         assert not self.out.outstanding
-        assert not self.out._table.resetting
+        assert not self.out.table.resetting
         for name, last in self.must_arrive.items():
             assert self.last_seen[name] >= last or last // USE <= self.stopped_until[name]
 

@@ -7,29 +7,40 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, ProtocolError
 from laminar.security.keyring import key_id
 from laminar.wire import control
-from laminar.wire.authentication import Challenger, Prover, Transcript
-from laminar.wire.frames import MAGIC, PREFACE, encode_preface
+from laminar.wire.frames import HEADER_BYTES, MAGIC, PREFACE, Frame, Kind, encode_preface
+from laminar.wire.handshake import ClientHandshake, ServerHandshake, Transcript
 from laminar.wire.messages import Challenge, Hello, Proof
 
 OLD, NEW, OTHER = (bytes([number]) * 32 for number in (1, 2, 3))
 CLIENT_NONCE, SERVER_NONCE = b"h" * 32, b"t" * 32
 
 
-def greeted(sender_keys, receiver_keys, *, here=CLIENT_NONCE, there=SERVER_NONCE, **more):
-    """A prover with its greeting, and the challenger that has answered it."""
-    prover = Prover(sender_keys, here)
-    fields = {"cluster": "c", "node": "a", "incarnation": 7, "round": 3, **more}
-    hello = Hello(**fields, nonce=here, key_ids=prover.key_ids)
-    body = control.encode(hello)
-    challenger = Challenger(receiver_keys, there, "b", encode_preface())
-    return prover, body, challenger, challenger.challenge(hello, body, encode_preface())
+def frame(wire):
+    return Frame(wire[4], 0, 0, 0, wire[HEADER_BYTES:])
 
 
-def answered(prover, body, challenge):
-    return prover.answer(challenge, encode_preface(), encode_preface(), body)
+def proof_frame(proof):
+    return Frame(Kind.PROOF, 0, 0, 0, control.encode(Proof(proof)))
+
+
+def server_with(keys, cluster="c"):
+    server = ServerHandshake("b", ShuffleConfig(cluster=cluster), keys, SERVER_NONCE)
+    server.on_preface(encode_preface())
+    return server
+
+
+def greeted(sender_keys, receiver_keys, *, here=CLIENT_NONCE, **more):
+    """A client, the server that has answered its greeting, and that answer."""
+    hello = Hello(**{"cluster": "c", "node": "a", "incarnation": 7, "round": 3, **more})
+    client = ClientHandshake(hello, sender_keys, here)
+    client.peer_preface = encode_preface()
+    server = server_with(receiver_keys, hello.cluster)
+    reply = server.on_frame(frame(client.frame))[PREFACE.size :]
+    return client, server, control.decode_challenge(frame(reply).body)
 
 
 @given(
@@ -48,9 +59,9 @@ def test_senders_first_common_key_is_chosen(
             greeted(sender_keys, receiver_keys)
         assert caught.value.reason == "key"
         return
-    prover, body, challenger, challenge = greeted(sender_keys, receiver_keys)
+    client, server, challenge = greeted(sender_keys, receiver_keys)
     assert challenge.key_id == key_id(common[0])
-    challenger.check(answered(prover, body, challenge))
+    assert server.on_frame(frame(client.answer(challenge))).node == "a"
 
 
 PARTS = {
@@ -89,61 +100,63 @@ def test_transcript_fields_are_delimited():
     "more", [{"node": "z"}, {"incarnation": 8}, {"round": 4}, {"cluster": "z"}, {"here": b"z" * 32}]
 )
 def test_proof_is_bound_to_its_hello(more):
-    _, _, challenger, challenge = greeted([OLD], [OLD])
-    prover, body, _, _ = greeted([OLD], [OLD], **more)
+    _, server, challenge = greeted([OLD], [OLD])
+    client, _, _ = greeted([OLD], [OLD], **more)
+    body = frame(client.frame).body
     with pytest.raises(ProtocolError, match="the receiver did not prove"):
-        answered(prover, body, challenge)
+        client.answer(challenge)
     forged = Transcript(
         encode_preface(), encode_preface(), body, "b", challenge.nonce, challenge.key_id
     )
     with pytest.raises(ProtocolError, match="the sender did not prove"):
-        challenger.check(Proof(forged.proof("sender", OLD)))
+        server.on_frame(proof_frame(forged.proof("sender", OLD)))
 
 
 def test_reflected_proof_is_refused():
     """An attacker connects and returns the receiver's own proof."""
-    _, _, challenger, challenge = greeted([OLD], [OLD])
+    _, server, challenge = greeted([OLD], [OLD])
     with pytest.raises(ProtocolError, match="the sender did not prove"):
-        challenger.check(Proof(challenge.proof))
+        server.on_frame(proof_frame(challenge.proof))
 
 
 def test_tampered_version_range_is_detected():
-    prover, body, _, challenge = greeted([OLD], [OLD])
+    client, _, challenge = greeted([OLD], [OLD])
+    client.peer_preface = PREFACE.pack(MAGIC, 1, 9)
     with pytest.raises(ProtocolError, match="the receiver did not prove"):
-        prover.answer(challenge, encode_preface(), PREFACE.pack(MAGIC, 1, 9), body)
+        client.answer(challenge)
 
 
 def test_a_receiver_without_the_key_is_not_answered():
-    prover, body, _, challenge = greeted([OLD], [OLD])
+    client, _, challenge = greeted([OLD], [OLD])
     for forged in (
         replace(challenge, proof=bytes(32)),
         replace(challenge, key_id=key_id(NEW)),
         Challenge("b", SERVER_NONCE, b"unknown!", challenge.proof),
     ):
         with pytest.raises(ProtocolError) as caught:
-            answered(prover, body, forged)
+            client.answer(forged)
         assert caught.value.reason == "key"
 
 
 def test_a_proof_before_the_challenge_is_refused():
-    challenger = Challenger([OLD], SERVER_NONCE, "b", encode_preface())
+    server = server_with([OLD])
     with pytest.raises(ProtocolError) as caught:
-        challenger.check(Proof(bytes(32)))
+        server.on_frame(proof_frame(bytes(32)))
     assert caught.value.reason == "order"
 
 
 def test_missing_key_has_its_own_message():
-    challenger = Challenger([OLD], SERVER_NONCE, "b", encode_preface())
+    server = server_with([OLD])
     with pytest.raises(ProtocolError, match="offers no key, but this node requires one"):
-        challenger.challenge(Hello("c", "a", 1, 1), b"", encode_preface())
+        server.on_frame(Frame(Kind.HELLO, 0, 0, 0, control.encode(Hello("c", "a", 1, 1))))
 
 
 @pytest.mark.parametrize("nonce", [b"", bytes(31), bytes(33)])
 def test_nonce_of_the_wrong_length_is_refused(nonce):
     with pytest.raises(ConfigError, match="a nonce must have 32 bytes"):
-        Prover([OLD], nonce)
+        ClientHandshake(Hello("c", "a", 1, 1), [OLD], nonce)
     with pytest.raises(ConfigError, match="a nonce must have 32 bytes"):
-        Challenger([OLD], nonce, "b", b"")
+        ServerHandshake("b", ShuffleConfig(), [OLD], nonce)
 
 
 def test_a_key_id_is_short_and_stable():

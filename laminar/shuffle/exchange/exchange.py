@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from copy import copy
-from functools import partial
 from math import inf
 from typing import Final, Self
 
@@ -26,7 +25,6 @@ from laminar.model import CheckpointBarrier, CheckpointId, NodeId
 from laminar.partition.fingerprint import Agreement, Fingerprint
 from laminar.partition.partitioner import Partitioner
 from laminar.shuffle.aligner import Aligned, BarrierAligner
-from laminar.shuffle.exchange.alignment_stall import AlignmentStall
 from laminar.shuffle.exchange.completeness import Completeness
 from laminar.shuffle.exchange.input import ExchangeInput
 from laminar.shuffle.exchange.input_monitor import InputMonitor
@@ -38,6 +36,7 @@ from laminar.shuffle.exchange.send_calls import SendCalls
 from laminar.shuffle.exchange.steps import Steps
 from laminar.shuffle.inbound.items import Item
 from laminar.shuffle.inbound.session import EXCHANGE_CLOSED
+from laminar.shuffle.outbound.connector import ChannelCallbacks
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.shuffle.statistics import AlignmentStatistics
@@ -94,12 +93,9 @@ class Exchange(AsyncOnly):
         self._sender = sender
         self._receiver = receiver
         remote = self._aligner.inputs - {sender.local_id}
-        self._inbox = receiver.open_exchange(name, epoch, remote)
+        self._inbox = receiver._inboxes.open_exchange(name, epoch, remote)
         self._inbox.aligner, self._inbox.roles = self._aligner, roles
-        sender.closed_by_peer[channel] = self._closed_by_peer
-        sender._loss_callbacks[channel] = self._on_loss
-        sender._report_loss = receiver._report_loss
-        sender._reverse_loss_callbacks[channel] = self._on_reverse_loss
+        sender._context.report_loss = receiver._report_loss
         self._losses = OutboundLosses(sender.config.keepalive_interval_s)
         self._partitioner = partitioner
         self._agreement = Agreement(name, local, partitioner, sends=roles.is_input)
@@ -108,9 +104,12 @@ class Exchange(AsyncOnly):
             channel, sender, self._local, partitioner, self._agreement, roles
         )
         self._steps = Steps(self._output, sender, partitioner, self._agreement, self.fail)
-        sender._step_flushes[channel] = self._steps.flush
-        self._stall = AlignmentStall(self._aligner, channel, local, sender.config.stall_warning_s)
-        self._completeness = Completeness(channel, local, sender._first_incarnation)
+        sender._context.exchanges[channel] = ChannelCallbacks(
+            self._closed_by_peer, self._on_loss, self._on_reverse_loss, self._steps.flush
+        )
+        self._completeness = Completeness(
+            channel, local, sender._first_incarnation, self._input_incarnation
+        )
         self._input = ExchangeInput(
             channel,
             self._inbox,
@@ -119,12 +118,14 @@ class Exchange(AsyncOnly):
             self._completeness,
             self._losses,
             self._check_fingerprint,
+            sender.config,
         )
         self._monitor = InputMonitor(sender, receiver, self._inbox, self._output)
         self._calls = SendCalls(self._steps, self._output, self._monitor, self._check_open)
         refuse_after_fork(self, "exchange")
         if epoch:
-            sender._supersede(name, epoch)
+            for link in sender._links.values():
+                link.session.table.supersede(name, epoch)
         try:
             self._output.reserve_descriptors(remote.difference(receiver._connections))
         except ConfigError as error:
@@ -133,7 +134,7 @@ class Exchange(AsyncOnly):
 
     async def __aenter__(self) -> Self:
         try:
-            await self._output.open({})  # notifies nodes in an earlier epoch immediately
+            await self._output.open()  # notifies nodes in an earlier epoch immediately
         except BaseException:
             self._close(None, reports_losses=True)  # __aexit__ will not run
             raise
@@ -150,7 +151,7 @@ class Exchange(AsyncOnly):
             if exc_type is None:
                 self._check_strangers()
             if exc_type is None and not self.closed and self._aligner.done:
-                self._check_reruns()
+                self._input.check_reruns()
         finally:
             self._close(None, reports_losses=exc_type is None)
 
@@ -190,17 +191,14 @@ class Exchange(AsyncOnly):
     def _close(self, failure: BaseException | None, *, reports_losses: bool = False) -> None:
         if not self.closed:
             self.closed = True
-            del self._sender.closed_by_peer[self.channel]
-            del self._sender._loss_callbacks[self.channel]
-            del self._sender._reverse_loss_callbacks[self.channel]
-            del self._sender._step_flushes[self.channel]
+            del self._sender._context.exchanges[self.channel]
             self._steps.pending.take()
             self._monitor.close()
             drop = failure is not None or (self._roles.is_destination and not self._aligner.done)
             one_way = self._roles.unconfirmed(self._completeness.ended, self._output.with_rows)
             one_way -= self._completeness.waived
             self._output.close(failure, drop=drop, one_way=one_way if reports_losses else ())
-            self._receiver.close_exchange(self.channel, self._output.reason)
+            self._receiver._inboxes.close_exchange(self.channel, self._output.reason)
             self._aligner.discard()
             for peer, session in self._receiver._peers.sessions.items():
                 output = self._sender._channel(peer, self.channel)
@@ -234,11 +232,15 @@ class Exchange(AsyncOnly):
         """Raise a loss of sent data that is due at ``now``."""
         error = self._losses.take(
             now,
-            partial(self._sender._is_unreported, self.channel),
+            self._is_unreported,
             lambda peer: peer in self._inbox.expected and self._receiver._is_reconnecting(peer),
         )
         if error is not None:
             raise copy(error)  # the next send raises it too
+
+    def _is_unreported(self, loss: RemoteError) -> bool:
+        link = self._sender._links.get(loss.peer)
+        return link is not None and link.session.losses.get(self.channel) is loss
 
     def _check_strangers(self) -> None:
         """Raise for rows that have no consumer here, unless the caller has stopped early."""
@@ -251,9 +253,6 @@ class Exchange(AsyncOnly):
         except LaminarError as error:
             self._closing_error = error
             raise
-
-    def _check_reruns(self) -> None:
-        self._input.check_reruns(self._input_incarnation)
 
     def _check_open(self) -> None:
         """Raise if the exchange is closed, or a new fingerprint of a peer fails it."""
@@ -318,12 +317,13 @@ class Exchange(AsyncOnly):
         """Send end-of-stream to every node."""
         self._steps.has_ended = True
         self._steps.flush()
-        await self._output.end(partial(self._completeness.summary_for, self._input_incarnation))
+        await self._output.end(self._completeness.summary_for)
 
     async def _wait_consumed(self) -> None:
         """Wait until the other nodes have consumed everything sent so far; raises a loss."""
         for node in self._partitioner.nodes:
-            await self._sender._wait_consumed(node, self.channel)
+            if (link := self._sender._links.get(node)) is not None:
+                await link.wait_consumed(self.channel)
 
     def _input_incarnation(self, peer: NodeId) -> int:
         """The incarnation of ``peer`` that has this channel open to this node; 0 for none."""
@@ -377,7 +377,7 @@ class Exchange(AsyncOnly):
         """
         with suppress(ClosedError):  # a closed exchange needs no barrier
             while not self.closed:
-                overtaken = self._input.overtake(CheckpointId(checkpoint_id), self._sender.config)
+                overtaken = self._input.overtake(CheckpointId(checkpoint_id))
                 if overtaken is not None:
                     events, batches = overtaken
                     return batches if events else None
@@ -406,7 +406,7 @@ class Exchange(AsyncOnly):
         if self._roles.sends_nothing_here(node):
             return
         self._aligner.readmit(node)
-        self._receiver.expect(self.channel, node, incarnation)
+        self._receiver._inboxes.expect(node, self.channel, incarnation)
         self._inbox.wake()
 
     def dismiss(self, peer: str) -> None:
@@ -455,7 +455,7 @@ class Exchange(AsyncOnly):
         """
         if self._inbox.slice.over():
             await self._inbox.slice.renew()
-            self._stall.check()
+            self._input.check_stall()
         while True:
             while self._inbox.needs_prefetch():
                 await self._inbox.prefetch()
@@ -470,11 +470,11 @@ class Exchange(AsyncOnly):
                 self._inbox.has_read = True
                 self._check_as_closing(self._input.check_strangers)
                 nodes, lost = self._partitioner.nodes, self._output.has_lost_rows
-                self._completeness.check_destinations(nodes, lost, self._input_incarnation)
-                self._check_as_closing(self._check_reruns)
+                self._completeness.check_destinations(nodes, lost)
+                self._check_as_closing(self._input.check_reruns)
                 raise StopAsyncIteration
             self._monitor.start()
-            if (deadline := min(self._stall.check(), self._losses.deadline)) == inf:
+            if (deadline := min(self._input.check_stall(), self._losses.deadline)) == inf:
                 await self._inbox.wait()
             else:
                 with anyio.CancelScope(deadline=deadline):

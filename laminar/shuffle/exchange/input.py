@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
 
 import anyio
 
@@ -22,36 +25,55 @@ from laminar.shuffle.inbound.items import Gone, Item, label, origin_of
 from laminar.shuffle.network_memory import UNLIMITED
 from laminar.wire.messages import Close, Data, End
 
+_log = logging.getLogger("laminar.shuffle.exchange")
 
+
+@dataclass(eq=False)
 class ExchangeInput:
-    """Feeds ``aligner`` from ``inbox``."""
+    """Feeds the aligner from the inbox."""
 
-    def __init__(
-        self,
-        channel: str,
-        inbox: Inbox,
-        aligner: BarrierAligner[Item],
-        roles: Roles,
-        completeness: Completeness,
-        losses: OutboundLosses,
-        check_fingerprint: Callable[[NodeId, Fingerprint], None],
-    ) -> None:
-        self.channel = channel
-        self._inbox, self._aligner, self._roles = inbox, aligner, roles
-        self._completeness, self._losses = completeness, losses
-        self._check_fingerprint = check_fingerprint
-        self.events: deque[Aligned] = deque()
-        """Events that the aligner has emitted and that are not yet delivered."""
-        self._stranger_reported = False
+    channel: str
+    _inbox: Inbox
+    _aligner: BarrierAligner[Item]
+    _roles: Roles
+    _completeness: Completeness
+    _losses: OutboundLosses
+    _check_fingerprint: Callable[[NodeId, Fingerprint], None]
+    _config: ShuffleConfig
+    events: deque[Aligned] = field(default_factory=deque)
+    """Events that the aligner has emitted and that are not yet delivered."""
+    _stranger_reported: bool = False
+    _logged_stall: float | None = None
+    """The start of the last alignment that was logged."""
 
-    def check_reruns(self, input_incarnation: Callable[[NodeId], int]) -> None:
+    def check_stall(self) -> float:
+        """Log a stalled alignment once; return the time of the next check."""
+        since, after_s = self._aligner.aligning_since, self._config.stall_warning_s
+        if since is None or since == self._logged_stall:
+            return inf
+        if anyio.current_time() < since + after_s:
+            return since + after_s
+        self._logged_stall, state = since, self._aligner.statistics()
+        _log.warning(
+            "exchange %r on %s has waited %g s for barrier %s from %s: that input has not sent "
+            "it, or it is queued behind rows for a slow consumer. Every input must send every "
+            "barrier; abort() abandons the checkpoint",
+            self.channel,
+            self._completeness.local,
+            after_s,
+            state.aligning,
+            ", ".join(sorted(state.missing)),
+        )
+        return inf
+
+    def check_reruns(self) -> None:
         """Raise if an input that waits for nothing from here has restarted and sends again."""
         nodes, inputs = self._roles.destinations, self._aligner.inputs
         if len(nodes) == 1:
             return  # no other node can have the rows of another run
         queued = self._queued_incarnations()
         for peer in sorted(inputs - nodes if self._roles.is_input else inputs):
-            newest = max(queued.get(peer, 0), input_incarnation(peer))
+            newest = max(queued.get(peer, 0), self._completeness.input_incarnation(peer))
             self._completeness.check_rerun(peer, newest)
 
     def _queued_incarnations(self) -> dict[NodeId, int]:
@@ -88,8 +110,9 @@ class ExchangeInput:
         if sent and about.peer not in self._aligner.inputs and not self._stranger_reported:
             raise self._stranger_error(about.peer)
 
-    def overtake(self, checkpoint: CheckpointId, config: ShuffleConfig) -> Overtaken | None:
+    def overtake(self, checkpoint: CheckpointId) -> Overtaken | None:
         """Queue the barrier of ``checkpoint`` as an event; ``None`` until all inputs sent it."""
+        config = self._config
         share = (config.network_budget_bytes or UNLIMITED) // max(1, len(self._aligner.inputs))
         early_bytes = min(config.window_bytes, share)
         while not self._inbox.empty:

@@ -95,7 +95,7 @@ class InputMonitor:
             link = await self._sender._open(peer)
             if self._output.closed or peer in self._ignored:
                 return
-            if link.session.can_open(self._channel):
+            if link.session.table.can_open(self._channel):
                 if self._output.may_send_to(peer):
                     await self._output.open_channel(peer)
                 else:

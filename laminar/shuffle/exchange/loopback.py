@@ -14,6 +14,7 @@ from laminar.errors import ChannelClosedError, ChannelEndedError, ClosedError
 from laminar.model import NodeId
 from laminar.shuffle.outbound.waiting import SendStall
 from laminar.support.gil import GIL_MONITOR
+from laminar.support.watching import Wakeup
 from laminar.wire.messages import ChannelMessage, Data, End, Watermark
 
 
@@ -47,7 +48,7 @@ class LocalLane:
         """The size of the last batch that did not fit the window."""
         self._ended = self._closed = False
         self._turn = anyio.Lock()
-        self._capacity_freed = anyio.Event()
+        self._capacity_freed = Wakeup()
 
     def offer(self, message: ChannelMessage) -> bool:
         """Queue ``message`` if it fits the window and no other sender is waiting.
@@ -96,7 +97,6 @@ class LocalLane:
                 while not attempt():
                     for refusal in self.refusals.values():
                         raise refusal
-                    self._capacity_freed = anyio.Event()
                     await stall.wait(self._capacity_freed)
         finally:
             self._waiting -= 1
@@ -104,12 +104,12 @@ class LocalLane:
     def refuse(self, refusal: ChannelClosedError) -> None:
         """Record that a peer has closed the channel."""
         self.refusals[refusal.peer] = refusal
-        self._capacity_freed.set()
+        self._capacity_freed.notify()
 
     def close(self) -> None:
         """Close the lane: pending and later sends raise an error."""
         self._closed = True
-        self._capacity_freed.set()
+        self._capacity_freed.notify()
 
     @property
     def is_short(self) -> bool:
@@ -125,7 +125,7 @@ class LocalLane:
             self._held_bytes -= size
         else:
             self._held_control -= 1
-        self._capacity_freed.set()
+        self._capacity_freed.notify()
 
     def _hand_over(self, message: ChannelMessage) -> bool:
         """Queue ``message`` if there is room."""

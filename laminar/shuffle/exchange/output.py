@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import TypeVar
 
-import anyio
 import pyarrow as pa
 
 from laminar.arrow.compaction import PINNED_TIMES_MAX, unpin
@@ -30,7 +29,7 @@ from laminar.partition.partitioner import Parts as Split
 from laminar.shuffle.exchange.lanes import Lanes
 from laminar.shuffle.exchange.loopback import LocalLane
 from laminar.shuffle.exchange.roles import Roles
-from laminar.shuffle.fan_out import collect, raise_failures
+from laminar.shuffle.fan_out import raise_failures, run_all
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData, SharedStream
 from laminar.shuffle.outbound.unsent_parts import Parts, UnsentParts
 from laminar.shuffle.sender import ShuffleSender
@@ -107,7 +106,9 @@ class ExchangeOutput:
         is_outside = self._sender.local_id not in self._nodes
         for node in self._nodes:
             if node in one_way and node in self._ended and not drop:
-                self._sender._hand_over(node, self.channel)
+                if (link := self._sender._links.get(node)) is not None:
+                    link.session.hand_over(self.channel)
+                    link.wake_writer()
                 continue
             reason = self.reason
             channel = self._sender._channel(node, self.channel)
@@ -140,10 +141,6 @@ class ExchangeOutput:
     def accepts_rows(self) -> bool:
         """Whether rows need no check of their own, and no channel must be opened for them."""
         return not (self.closed or self._sender.closed or self.is_idle or self._unopened)
-
-    def _release(self) -> None:
-        for node in self._nodes:
-            self._sender.close_channel(node, self.channel, drop=self._drop)
 
     def check_open(self) -> None:
         """Raise the failure, or :class:`~laminar.errors.ClosedError`, after :meth:`close`."""
@@ -230,7 +227,7 @@ class ExchangeOutput:
 
     def _messages(self, schema: pa.Schema, parts: Parts) -> list[tuple[NodeId, Data | SharedData]]:
         """The parts of a batch, each as a message for its node."""
-        local = self._sender.local_id
+        local, channel = self._sender.local_id, self.channel
         remote = [part for node, part in parts if node != local]
         if remote and not self._sendable.matches(schema):
             check_carried(schema)
@@ -239,12 +236,7 @@ class ExchangeOutput:
         shared = len(remote) > 1 and all(part is remote[0] for part in remote)
         same = self._shared.encode(remote[0]) if shared else None
         return [
-            (
-                node,
-                Data(unpin(part), self.channel)
-                if node == local
-                else same or Data(part, self.channel),
-            )
+            (node, Data(unpin(part), channel) if node == local else same or Data(part, channel))
             for node, part in parts
         ]
 
@@ -299,7 +291,8 @@ class ExchangeOutput:
             failures = await action(argument)
         finally:
             if self.closed:  # closed while sending
-                self._release()
+                for node in self._nodes:
+                    self._sender.close_channel(node, self.channel, drop=self._drop)
         self.check_open()
         for node in self._dismissed:
             failures.pop(node, None)
@@ -311,22 +304,18 @@ class ExchangeOutput:
     async def _try_all(
         self, messages: Sequence[tuple[NodeId, Sendable]]
     ) -> dict[NodeId, LaminarError]:
-        failures: dict[NodeId, LaminarError] = {}
-        if self._unopened:
-            await self.open(failures)
-        waiting: list[tuple[NodeId, Sendable]] = []
+        failures = await self.open() if self._unopened else {}
+        waiting = []
         for node, message in messages:
             if node in failures or node in self._dismissed:
                 continue
             try:
                 if not self._offer(node, message):
-                    waiting.append((node, message))
+                    waiting.append((node, partial(self._send_to, node, message)))
             except LaminarError as error:
                 failures[node] = error
         if waiting:
-            async with anyio.create_task_group() as tasks:
-                for node, message in waiting:
-                    tasks.start_soon(collect, failures, node, partial(self._send_to, node, message))
+            failures |= await run_all(waiting)
         return failures
 
     def _offer(self, node: NodeId, message: Sendable) -> bool:
@@ -349,32 +338,30 @@ class ExchangeOutput:
                 raise
             # The node was dismissed meanwhile; by now it may have been readmitted.
 
-    async def open(self, failures: dict[NodeId, LaminarError]) -> None:
-        """Open the channel to every node, so that all of them wait for its end.
+    async def open(self) -> dict[NodeId, LaminarError]:
+        """Open the channel to every node, so that all of them wait for its end; return failures.
 
         Idempotent, so concurrent calls are safe.
         """
-        unopened = list(self._unopened)
-        async with anyio.create_task_group() as tasks:
-            for node in unopened:
-                tasks.start_soon(collect, failures, node, partial(self.open_channel, node))
-        for node in unopened:
-            if node not in failures:
-                self._unopened.pop(node, None)
+        openings = {node: partial(self.open_channel, node) for node in self._unopened}
+        failures = await run_all(openings.items())
+        for node in openings.keys() - failures.keys():
+            self._unopened.pop(node, None)
+        return failures
 
     async def open_channel(self, node: NodeId) -> None:
         """Open the channel to ``node``, and describe the partitioner to it."""
         await self._sender.open_channel(node, self.channel)
         if (channel := self._sender._channel(node, self.channel)) is not None:
-            channel.fails_with_session, channel.stopped_consumers = (
-                self.fails_with_peers,
-                self.stopped,
-            )
+            channel.fails_with_session = self.fails_with_peers
+            channel.stopped_consumers = self.stopped
         self._describe_to(node)
 
     def _describe_to(self, node: NodeId) -> None:
         fingerprint = self._roles.fingerprint_for(node, self._agreement.own)
-        self._sender._set_fingerprint(node, self.channel, fingerprint)
+        if (link := self._sender._links.get(node)) is not None:
+            link.session.set_fingerprint(self.channel, fingerprint)
+            link.wake_writer()
 
     def _open_again(self, node: NodeId) -> None:
         """Reopen the channel before the next send, for the next incarnation of ``node``."""

@@ -6,6 +6,7 @@ The blocking API uses the single operations, so that it reads its input off the 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
 import pyarrow as pa
 
@@ -19,18 +20,15 @@ from laminar.shuffle.exchange.steps import Steps
 from laminar.shuffle.outbound.unsent_parts import UnsentParts
 
 
+@dataclass(eq=False)
 class SendCalls:
-    """Runs the calls of one exchange. ``check_open`` raises if that is closed or has failed."""
+    """Runs the calls of one exchange."""
 
-    def __init__(
-        self,
-        steps: Steps,
-        output: ExchangeOutput,
-        monitor: InputMonitor,
-        check_open: Callable[[], None],
-    ) -> None:
-        self._steps, self._output, self._monitor = steps, output, monitor
-        self._check_open = check_open
+    _steps: Steps
+    _output: ExchangeOutput
+    _monitor: InputMonitor
+    _check_open: Callable[[], None]
+    """Raises if the exchange is closed or has failed."""
 
     async def send(self, data: ArrowData, small: SmallBatch | None) -> None:
         """A whole call. ``small`` is ``data`` as the steps have prepared it, if they have."""

@@ -14,6 +14,7 @@ from laminar.net.stream import ByteStream
 from laminar.net.tls import observe_reads
 from laminar.shuffle.inbound.session import InboundSession
 from laminar.support.gil import GIL_MONITOR
+from laminar.support.watching import Wakeup
 from laminar.wire.close_frame import RECEIVER_DONE, close_frame, send_close_frame
 from laminar.wire.frames import FrameDecoder, Kind
 from laminar.wire.messages import Close
@@ -35,7 +36,8 @@ class InboundConnection:
 
     def __init__(self, stream: ByteStream, session: InboundSession, welcome: bytes) -> None:
         self.session = session
-        session.wake = self.wake
+        self._writer = Wakeup()
+        session.wake = self._writer.notify
         self.watchdog = Watchdog(stream, session.config, self._ping)
         self.closed = anyio.Event()
         """Set when the writer has ended."""
@@ -47,21 +49,14 @@ class InboundConnection:
         """Whether the writer should send CLOSE and stop."""
         self._writing = False
         """Whether a write is in progress; no other task may write during it."""
-        self._wakeup: anyio.Event | None = None
 
     # -- the receiver's side -------------------------------------------------------------
-
-    def wake(self) -> None:
-        """Wake the writer."""
-        if self._wakeup is not None:
-            self._wakeup.set()
-            self._wakeup = None
 
     def send_close(self) -> None:
         """Send all pending credit, then CLOSE."""
         self.session.schedule_all_credit()
         self._closing = True
-        self.wake()
+        self._writer.notify()
 
     def supersede(self) -> None:
         """Stop receiving, because a newer connection has taken over the session."""
@@ -79,7 +74,7 @@ class InboundConnection:
         except Exception as error:  # noqa: BLE001 - reported to the consumers, and logged
             _log.exception("the connection of peer %s failed unexpectedly", self.session.peer)
             outcome = ProtocolError("internal", repr(error))
-        if self.watchdog.dead:
+        if self.watchdog.keepalive.dead:
             drops["silent"] += 1
         if isinstance(outcome, ProtocolError):
             drops[outcome.reason] += 1
@@ -106,7 +101,7 @@ class InboundConnection:
 
     def _ping(self) -> None:
         self.session.ping()
-        self.wake()
+        self._writer.notify()
 
     async def _read(self, decoder: FrameDecoder) -> Close:
         """Receive until the peer sends CLOSE."""
@@ -127,8 +122,8 @@ class InboundConnection:
                 return close
             if not frames or frames[0].kind not in _KEEPALIVES:
                 GIL_MONITOR.record_transfer(may_shorten=may_shorten)
-            if self._wakeup is not None and session.has_work:
-                self.wake()
+            if session.has_work:
+                self._writer.notify()
             if session.meter is not None and not is_observed:
                 await self._measure_read(decoder, count, count < len(buffer), decoder.missing_bytes)
 
@@ -144,7 +139,7 @@ class InboundConnection:
         rate = meter.record(anyio.current_time(), size, drained=drained, partial=is_partial)
         if rate is not None:
             session.report_rate(rate)
-            self.wake()
+            self._writer.notify()
         if drained and (pause_s := meter.pause_s(missing_bytes)):
             await anyio.sleep(pause_s)
 
@@ -160,8 +155,7 @@ class InboundConnection:
                 elif self._closing:
                     break
                 else:
-                    self._wakeup = wakeup = anyio.Event()
-                    await wakeup.wait()
+                    await self._writer.wait()
                 replies = self.session.take()
             await self._stream.send_vectored([close_frame(RECEIVER_DONE)])
             if any(channel.ended for channel in self.session.channels.values()):
@@ -170,5 +164,4 @@ class InboundConnection:
         except StreamError:
             self._stream.close()  # the reader then fails and ends the connection
         finally:
-            self._wakeup = None
             self.closed.set()

@@ -9,14 +9,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator
 
+from laminar.config import ShuffleConfig
 from laminar.errors import ChannelClosedError, RemoteError
 from laminar.model import NodeId
-from laminar.shuffle.inbound.budget import ReceiveBudget
 from laminar.shuffle.inbound.channel import InboundChannel
 from laminar.shuffle.inbound.epoch_table import EpochTable
 from laminar.shuffle.inbound.inbox import Inbox
 from laminar.shuffle.inbound.items import Gone, origin_of
 from laminar.shuffle.inbound.session import InboundSession
+from laminar.shuffle.inbound.session_table import Peers
 from laminar.shuffle.inbound.unopened import DroppedInputs
 from laminar.wire.channel_name import channel_of, split_epoch
 from laminar.wire.control import REFUSED
@@ -28,10 +29,11 @@ _NOT_OPENED = "it did not open the exchange in time, and needed the memory for a
 class Inboxes:
     """The inboxes of a receiver: one for each channel that was claimed, and one for all others."""
 
-    def __init__(self, closed: str, budget: ReceiveBudget | None = None) -> None:
+    def __init__(self, config: ShuffleConfig, closed: str) -> None:
         """``closed`` is the reason why the inboxes are initially closed."""
-        self.unclaimed = Inbox(closed, budget)
-        self._budget = budget
+        self.peers = Peers(config, self._opened)
+        self._sessions = self.peers.sessions
+        self.unclaimed = Inbox(closed, self.peers.budget)
         self._claimed: dict[str, Inbox] = {}
         self._epochs = EpochTable()
         self.dropped = DroppedInputs()
@@ -47,13 +49,13 @@ class Inboxes:
         """The inbox for the frames of ``channel``."""
         return self._claimed.get(channel, self.unclaimed)
 
-    def claim(self, channel: str, sessions: Collection[InboundSession]) -> Inbox:
+    def claim(self, channel: str) -> Inbox:
         """Return a dedicated inbox for ``channel``, with its queued and future frames."""
         inbox = self._claimed.get(channel)
         if inbox is None:
-            inbox = self._claimed[channel] = Inbox(self._closed, self._budget)
+            inbox = self._claimed[channel] = Inbox(self._closed, self.peers.budget)
             self.unclaimed.split_off(channel, inbox)
-            for session in sessions:
+            for session in self._sessions.values():
                 opened = session.channels.get(channel)
                 if opened is not None and opened.mailbox is not None:
                     opened.mailbox = inbox
@@ -76,63 +78,52 @@ class Inboxes:
 
     # -- exchanges -----------------------------------------------------------------------
 
-    def open_exchange(
-        self,
-        name: str,
-        epoch: int,
-        inputs: Collection[NodeId],
-        sessions: Collection[InboundSession],
-    ) -> Inbox:
+    def open_exchange(self, name: str, epoch: int, inputs: Collection[NodeId]) -> Inbox:
         """Return a dedicated inbox for the exchange, which expects ``inputs``.
 
-        Closes the channels of its earlier epochs in all ``sessions``.
+        Closes the channels of its earlier epochs in all sessions.
         Raises :class:`~laminar.errors.ConfigError` as :meth:`EpochTable.enter` does.
         """
         channel = channel_of(name, epoch)
         self._epochs.enter(name, epoch)
-        for session in sessions:
+        for session in self._sessions.values():
             for old in list(session.channels.values()):
                 if reason := self._epochs.stale_reason(old.name):
                     old.close(reason)
         self.unclaimed.discard(lambda other: bool(self._epochs.stale_reason(other)))
-        inbox = self.claim(channel, sessions)
-        here = {session.peer: session.incarnation for session in sessions}
+        inbox = self.claim(channel)
+        here = {session.peer: session.incarnation for session in self._sessions.values()}
         for peer in inputs:  # expect the current incarnation or a later one
             inbox.expected.setdefault(peer, here.get(peer, 0))
-        for session in sessions:
+        for session in self._sessions.values():
             if channel in session.channels:
                 inbox.put_fingerprint(session.channels[channel])
             for other in session.channels:
                 self._notify_newer_epoch(session, other)
         return inbox
 
-    def close_exchange(
-        self, channel: str, sessions: Collection[InboundSession], failure: str = ""
-    ) -> None:
-        """Close the open exchange of ``channel``, and drop its queued items."""
+    def close_exchange(self, channel: str, failure: str = "") -> None:
+        """Close the open exchange of ``channel``, drop its queued items, and notify its peers."""
         self._epochs.leave(split_epoch(channel)[0], failure)
         inbox = self._claimed.pop(channel)
         self._drops += inbox.drops
         inbox.close(f"exchange {channel!r} is closed")
         inbox.clear()
-        for session in sessions:
+        for session in self._sessions.values():
             if channel in session.channels:
                 prefix = REFUSED if inbox.refuses(session.peer) else ""
                 session.channels[channel].close(prefix + self._epochs.stale_reason(channel))
 
-    def blocked(
-        self, waiting: Collection[InboundChannel], sessions: Collection[InboundSession]
-    ) -> set[str]:
-        """The names of the ``waiting`` channels whose consumer has not begun to read them.
+    def blocked(self) -> set[str]:
+        """The names of the channels that wait for a grant, and that no consumer has begun to read.
 
         One that reads always gets grants, from its reserve.
         """
+        opened = [session.channels for session in self._sessions.values()]
         return {
             name
-            for name in {channel.name for channel in waiting}
-            if not any(
-                name in session.channels and session.channels[name].batches for session in sessions
-            )
+            for name in {channel.name for channel in self.peers.budget.waiting}
+            if not any(name in channels and channels[name].batches for channels in opened)
         }
 
     def drop_unopened(self, names: Collection[str]) -> None:
@@ -162,32 +153,29 @@ class Inboxes:
         """Whether a consumer expects ``peer`` on ``channel``."""
         return channel in self._claimed and peer in self._claimed[channel].expected
 
-    def expect(
-        self, peer: NodeId, channel: str, incarnation: int, session: InboundSession | None
-    ) -> None:
+    def expect(self, peer: NodeId, channel: str, incarnation: int) -> None:
         """Make the consumer that claimed ``channel`` expect ``peer``.
 
-        Queued items from before ``incarnation`` are dropped. ``session`` is the peer's newest
-        session, if any.
+        Queued items from before ``incarnation`` are dropped.
         """
-        inbox = self._claimed[channel]
+        inbox, session = self._claimed[channel], self._sessions.get(peer)
         here = 0 if session is None else session.incarnation
         inbox.expected[peer] = incarnation or here
         inbox.drop_earlier(peer, incarnation)
         if session is not None and here < incarnation and channel in session.channels:
             session.channels[channel].close(_too_late(peer))
 
-    def opened(self, session: InboundSession, channel: str) -> Inbox:
-        """Return the inbox for ``channel``, which the peer of ``session`` is opening.
+    def _opened(self, peer: NodeId, channel: str) -> Inbox:
+        """Return the inbox for ``channel``, which ``peer`` is opening.
 
         Raises :class:`~laminar.errors.ChannelClosedError` if its epoch is closed, or its consumer
         expects a later incarnation of the peer.
         """
         if reason := self._epochs.stale_reason(channel):
             raise ChannelClosedError(reason)
-        inbox = self.of(channel)
-        if session.incarnation < inbox.expected.get(session.peer, 0):
-            raise ChannelClosedError(_too_late(session.peer))
+        inbox, session = self.of(channel), self._sessions[peer]
+        if session.incarnation < inbox.expected.get(peer, 0):
+            raise ChannelClosedError(_too_late(peer))
         self._notify_newer_epoch(session, channel)
         return inbox
 
@@ -232,18 +220,13 @@ class Inboxes:
             inbox.put_gone(names, peer, cause, incarnation)
 
     def notify_dead(
-        self,
-        channels: frozenset[str],
-        peer: NodeId,
-        incarnation: int,
-        session: InboundSession | None,
-        error: RemoteError,
+        self, channels: frozenset[str], peer: NodeId, incarnation: int, error: RemoteError
     ) -> None:
         """Report the death of ``incarnation`` on the claimed ``channels`` that it never opened.
 
-        Opened channels are reported when ``session`` ends, unless the peer reconnects.
+        Opened channels are reported when its session ends, unless the peer reconnects.
         """
-        opened = session.channels.keys() if session is not None else ()
+        opened = self._sessions[peer].channels.keys() if peer in self._sessions else ()
         for name in sorted(channels.difference(opened)):
             self._claimed[name].put_gone([name], peer, error, incarnation)
 

@@ -99,7 +99,10 @@ def take_other(item: Local | Gone | ReadAhead) -> Envelope | None:
         item.lane.take(item.size)
         return item.lane.node, item.message
     if isinstance(item, ReadAhead):
-        return _take_read(item)
+        if (channel := origin_of(item)) is not None and channel.mailbox is None:
+            return None  # it was closed meanwhile
+        free(item)
+        return label(item).peer, item.message
     if isinstance(item.news, RemoteError):
         raise item.news
     return item.peer, item.news
@@ -138,8 +141,9 @@ def free(item: Item) -> Item:
     if isinstance(origin, Local):
         origin.lane.take(origin.size)
     else:
-        _consume(origin)
-        origin.channel.session.schedule_credit(origin.channel)
+        channel, frame = origin
+        channel.window.consume(len(frame.body) if frame.kind == Kind.DATA else 0)
+        channel.session.schedule_credit(channel)
     return item._replace(consumed=True)
 
 
@@ -156,24 +160,3 @@ def is_short(item: Item, frame_bytes: int) -> bool:
         # With a budget, either side may hold the sender back before the window is full.
         return item.channel.requested > 0 or item.channel.window.is_short(frame_bytes)
     return isinstance(item, Local) and item.lane.is_short
-
-
-def _consume(item: Arrived) -> bool:
-    channel, frame = item
-    return channel.window.consume(len(frame.body) if frame.kind == Kind.DATA else 0)
-
-
-def _take_read(item: ReadAhead) -> Envelope | None:
-    """Deliver an item that was read ahead."""
-    origin = item.item
-    if isinstance(origin, Local):
-        if not item.consumed:
-            origin.lane.take(origin.size)
-        return origin.lane.node, item.message
-    channel = origin.channel
-    if channel.mailbox is None:
-        return None  # it was closed meanwhile
-    if not item.consumed:
-        _consume(origin)
-        channel.session.schedule_credit(channel)
-    return channel.session.peer, item.message

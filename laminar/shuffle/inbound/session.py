@@ -321,10 +321,9 @@ class InboundSession:
         self._receipt_due = True
         self.wake()
 
-    def report_rate(self, bytes_per_s: float | None) -> None:
+    def report_rate(self, bytes_per_s: float) -> None:
         """Schedule a result of :attr:`meter` for the peer."""
-        if bytes_per_s is not None:
-            self._rate = 0 if bytes_per_s == inf else max(1, round(bytes_per_s))
+        self._rate = 0 if bytes_per_s == inf else max(1, round(bytes_per_s))
 
     def report_loss(self, name: str, why: str) -> None:
         """Notify the peer that this node cannot deliver its own channel ``name`` to it."""

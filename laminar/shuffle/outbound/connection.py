@@ -7,8 +7,7 @@ interprets the replies.
 from __future__ import annotations
 
 import logging
-import random
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from functools import partial
 from weakref import WeakKeyDictionary
@@ -16,7 +15,6 @@ from weakref import WeakKeyDictionary
 import anyio
 
 from laminar.arrow.codec import batches_to_send
-from laminar.config import ShuffleConfig
 from laminar.errors import (
     ChannelClosedError,
     ClosedError,
@@ -24,22 +22,23 @@ from laminar.errors import (
     PeerRestartedError,
     PeerUnreachableError,
     RemoteError,
-    StreamBrokenError,
     StreamError,
 )
-from laminar.model import Incarnation, NodeId
-from laminar.net.stream import ByteStream, Network
+from laminar.net.stream import ByteStream
 from laminar.shuffle.outbound.broadcast import Sendable, SharedData
 from laminar.shuffle.outbound.channel import OutboundChannel
-from laminar.shuffle.outbound.connector import Connector
+from laminar.shuffle.outbound.connector import Connector, SenderContext
 from laminar.shuffle.outbound.progress_budget import ProgressBudget
 from laminar.shuffle.outbound.session import OutboundSession, State
 from laminar.shuffle.outbound.waiting import SendStall, blocked, turn, waiting_on
 from laminar.shuffle.outbound.writer import Writer
 from laminar.shuffle.peer_events import PeerState
+from laminar.shuffle.statistics import LinkStatistics
+from laminar.support.watching import Wakeup
 from laminar.wire.close_frame import RECEIVER_DONE
 from laminar.wire.control import decode_reset
 from laminar.wire.frames import Frame, FrameDecoder, Kind
+from laminar.wire.handshake_driver import receive_frames
 from laminar.wire.messages import Data
 from laminar.wire.watchdog import Watchdog
 
@@ -49,41 +48,18 @@ _log = logging.getLogger(__name__)
 class Link:
     """A peer of a sender: its session, and the connection if there is one."""
 
-    def __init__(
-        self,
-        local: NodeId,
-        session: OutboundSession,
-        config: ShuffleConfig,
-        network: Network,
-        resolve: Callable[[], Awaitable[str]],
-        rng: random.Random,
-        note: Callable[[PeerState, str], None],
-        incarnation: Callable[[], Incarnation],
-        on_stop: Callable[[str, ChannelClosedError], None],
-        on_loss: Callable[[str, RemoteError, int], None],
-        on_undelivered: Callable[[str, RemoteError], None],
-        on_reverse_loss: Callable[[str, PeerUnreachableError], None],
-    ) -> None:
+    def __init__(self, session: OutboundSession, sender: SenderContext) -> None:
         self.session = session
         self.alive = False
         """The liveness flag: whether there is a connection that works as far as we know."""
         self.connections = 0
-        self.connector = Connector(
-            local, session, config, network, resolve, rng, incarnation, self._receive
-        )
+        self.connector = Connector(session, sender, self._receive)
         self.closed = False
         """Whether the link has ended: its sender was closed."""
-        self._config = config
-        self._rng = rng
-        self._note = note
-        self._on_stop = on_stop
-        self._on_loss = on_loss
-        """Called with a channel, its error and the number of its last consumed frame."""
-        self._on_undelivered = on_undelivered
-        self._on_reverse_loss = on_reverse_loss
+        self._sender, self._config, self._name = sender, sender.config, f"peer {session.peer}"
         self.watchdog: Watchdog | None = None
         """The watchdog of the current connection, if any."""
-        self._budget = ProgressBudget(config)
+        self._budget = ProgressBudget(sender.config)
         self._broken_after_s: float | None = None
         """How long the previous connection lasted, if it broke."""
         self._stalled_s = 0.0
@@ -92,9 +68,9 @@ class Link:
         """The highest incarnation reported for the peer."""
         self._lifetime: anyio.CancelScope | None = None
         """The scope of the current connection, if any; cancelled to force a reconnection."""
-        self._writer = Writer(session, config)
+        self._writer = Writer(session, sender.config)
         self.wake_writer = self._writer.wake
-        self._awaited: anyio.Event | None = None
+        self._progress = Wakeup()
         self._locks: WeakKeyDictionary[OutboundChannel, anyio.Lock] = WeakKeyDictionary()
         """One lock per channel that has had a waiting sender, to keep senders in order."""
         self._queued_at_flush = -1
@@ -119,6 +95,19 @@ class Link:
     def last_error(self) -> str:
         """Why the last attempt to connect failed, or the last connection ended."""
         return self.connector.last_error
+
+    def statistics(self, now: float) -> LinkStatistics:
+        session = self.session
+        return LinkStatistics(
+            alive=self.alive,
+            silent_s=None if self.watchdog is None else now - self.watchdog.received_at(now),
+            connections=self.connections,
+            trouble=self.last_error,
+            frames_sent=session.scheduler.frames_sent,
+            bytes_sent=session.scheduler.bytes_sent,
+            bytes_unencoded=session.scheduler.bytes_unencoded,
+            channels={name: channel.statistics(now) for name, channel in session.channels.items()},
+        )
 
     # -- the callers' side ---------------------------------------------------------------
 
@@ -158,7 +147,7 @@ class Link:
             with blocked(channel):
                 while not offer():
                     if channel.limit_bytes < channel.window.window_bytes:
-                        channel.account.notify(self._made_progress)
+                        channel.account.notify(self._progress.notify)
                     await stall.wait(self._progress, self._blocking_failure)
                     self._check_open(channel)
         self.wake_writer()
@@ -194,7 +183,7 @@ class Link:
         """Release ``channel``, which has no users left; senders waiting on it get an error."""
         self.session.release(channel, drop=drop, failure=failure)
         self.wake_writer()
-        self._made_progress()
+        self._progress.notify()
 
     async def flush(self) -> None:
         """Wait until the peer has received everything queued so far.
@@ -203,7 +192,7 @@ class Link:
         """
         session = self.session
         session.losses.check_all()
-        lost, token, queued = session.lost, session.request_flush(), session.queued
+        lost, token, queued = session.lost, session.request_flush(), session.table.queued
         self.wake_writer()
         while session.lost is lost and session.flushed < token:
             if self.closed:
@@ -225,23 +214,13 @@ class Link:
 
     async def final_flush(self) -> None:
         """Flush before closing. A receiver may discard messages that a flush has confirmed."""
-        confirmed = self._queued_at_flush == self.session.queued
+        confirmed = self._queued_at_flush == self.session.table.queued
         try:
             await self.flush()
         except PeerLostError as error:
             if not (confirmed and str(error).endswith(RECEIVER_DONE)):
                 raise
             _log.warning("%s closed without consuming all that it received", self.session.peer)
-
-    @property
-    def _progress(self) -> anyio.Event:
-        self._awaited = self._awaited or anyio.Event()
-        return self._awaited
-
-    def _made_progress(self) -> None:
-        if self._awaited is not None:
-            self._awaited.set()
-            self._awaited = None
 
     # -- the connection's side -----------------------------------------------------------
 
@@ -274,7 +253,7 @@ class Link:
             self.alive = self.connector.failing = False
             self.closed = True
             self.session.detach()
-            self._made_progress()
+            self._progress.notify()
 
     async def _keep_connected(self) -> None:
         """Connect and reconnect; raise when the peer is lost, return when the link is closing."""
@@ -291,9 +270,8 @@ class Link:
                 self._check_progress(zip(before, sent, strict=True), stalled_s)
                 self._note_connected()
                 await self._serve(stream, decoder)
-            if (
-                self._unused_connections > 1
-            ):  # the first retry is immediate: its Welcome may show progress
+            # The first retry is immediate: its Welcome may show progress.
+            if self._unused_connections > 1:
                 await anyio.sleep(self.connector.pause_s(self._unused_connections - 2))
 
     def _check_progress(
@@ -308,6 +286,9 @@ class Link:
         self._budget.record_break(duration_s, stalled_s, advanced=self.session.advanced)
         if self._budget.exceeded:
             raise self.connector.give_up(self._config.reconnect_timeout_s)
+
+    def _note(self, state: PeerState, why: str) -> None:
+        self._sender.peer_states.note(self.session.peer, state, why, self.session.peer_incarnation)
 
     def _note_connected(self) -> None:
         self.connections += 1
@@ -328,14 +309,14 @@ class Link:
         if unawaited and not self._draining:
             _log.warning("data on %s may not have arrived: %s", ", ".join(unawaited), error)
         for channel in lost:
-            if not channel.released:
-                self._on_loss(channel.name, error, channel.window.consumed)
+            if not channel.released and (exchange := self._sender.exchanges.get(channel.name)):
+                exchange.on_loss(error, channel.window.consumed)
 
     def report_undelivered(self, error: RemoteError) -> None:
         """Report the channels with unconsumed data, for which the peer may still be waiting."""
         for name, channel in self.session.channels.items():
             if channel.used:
-                self._on_undelivered(name, error)
+                self._sender.report_loss(name, error)
 
     def _abandon(self, error: RemoteError, state_without_loss: PeerState) -> None:
         """Abandon the session, and report the loss on the affected channels.
@@ -351,12 +332,12 @@ class Link:
         lost = self.session.abandon(error)
         self._report_losses(channels, error)
         self._note(PeerState.LOST if lost else state_without_loss, str(error))
-        self._made_progress()
+        self._progress.notify()
 
     def take_no_more(self) -> None:
         """Reject further messages, including those waiting for credit."""
         self._draining = True
-        self._made_progress()
+        self._progress.notify()
 
     async def close(self, reason: str) -> None:
         """Send CLOSE after everything queued, and wait until the peer has disconnected."""
@@ -391,7 +372,7 @@ class Link:
     async def _serve(self, stream: ByteStream, decoder: FrameDecoder) -> None:
         """Read and write until the connection ends; raise if that also ends the session."""
         failure: RemoteError | None = None
-        lifetime_s = self._config.connection_age_max_s * (1 - self._rng.random() / 4)
+        lifetime_s = self._config.connection_age_max_s * (1 - self._sender.rng.random() / 4)
         self.watchdog = watchdog = Watchdog(stream, self._config, self._ping)
         began = anyio.current_time()
         async with anyio.create_task_group() as tasks:
@@ -420,7 +401,7 @@ class Link:
         self.alive = False
         left = self.session.state is State.DETACHED
         self.session.detach()
-        self._made_progress()
+        self._progress.notify()
         if failure is not None and not left:
             raise failure
 
@@ -437,7 +418,8 @@ class Link:
             if frame.kind == Kind.RESET:
                 name, why = decode_reset(frame.body_bytes())
                 why = f"peer {session.peer} cannot deliver {name!r} to this node: {why}"
-                self._on_reverse_loss(name, PeerUnreachableError(why, peer=session.peer))
+                if exchange := self._sender.exchanges.get(name):
+                    exchange.on_reverse_loss(PeerUnreachableError(why, peer=session.peer))
             else:
                 session.on_frame(frame)
             return
@@ -448,22 +430,18 @@ class Link:
 
     def _ping(self) -> None:
         self.session.ping()
-        self._made_progress()  # a sender that the budget held back may have missed its turn
+        self._progress.notify()  # a sender that the budget held back may have missed its turn
         self.wake_writer()
 
     async def _receive(self, stream: ByteStream, decoder: FrameDecoder) -> None:
         """Receive until at least one frame is complete, and process the frames."""
-        frames: Iterable[object] = ()
-        while not frames:
-            count = await stream.receive_into(decoder.buffer())
-            if count == 0:
-                raise StreamBrokenError(f"peer {self.session.peer} closed the connection")
-            frames = received = decoder.received(count)
-            for frame in received:
-                self._on_frame(frame)
+        for frame in await receive_frames(stream, decoder, self._name):
+            self._on_frame(frame)
         while self.session.stopped:
-            self._on_stop(*self.session.stopped.pop())
-        self._made_progress()
+            name, error = self.session.stopped.pop()
+            if exchange := self._sender.exchanges.get(name):
+                exchange.on_stop(error)
+        self._progress.notify()
         if self.session.has_work:
             self.wake_writer()
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Awaitable, Callable, Collection
-from typing import TypeAlias, TypeGuard
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeAlias, TypeGuard
 
 import anyio
 from anyio.lowlevel import checkpoint_if_cancelled
 
 from laminar.config import ShuffleConfig
 from laminar.errors import (
+    ChannelClosedError,
     HandshakeRefusedError,
     LaminarError,
     PeerLostError,
@@ -21,17 +23,19 @@ from laminar.errors import (
     StreamError,
     StreamUntrustedError,
 )
-from laminar.model import Incarnation, NodeId, node_uri
+from laminar.model import Incarnation, NodeId
 from laminar.net.interfaces import source_host
 from laminar.net.link_failure import OUTAGE_SYMPTOMS, LinkEnds, Symptom, symptom_of
 from laminar.net.stream import ByteStream, Network, receive_exactly
 from laminar.net.tls import certified
 from laminar.shuffle.outbound.session import OutboundSession, State
+from laminar.shuffle.peer_events import PeerStates
 from laminar.support.backoff import backoff_s
 from laminar.support.gil import GIL_MONITOR
 from laminar.wire.dial_budget import DialBudget
 from laminar.wire.dialler import attempt, describe_failure, handshaking
 from laminar.wire.frames import PREFACE, FrameDecoder, encode_preface
+from laminar.wire.handshake import check_certificate
 from laminar.wire.handshake_driver import refuse_data
 from laminar.wire.messages import NONCE_BYTES
 
@@ -40,18 +44,41 @@ _log = logging.getLogger(__name__)
 Connected: TypeAlias = tuple[ByteStream, FrameDecoder]
 
 
+class ChannelCallbacks(NamedTuple):
+    """How the exchange of a channel learns of failures without waiting for its next send."""
+
+    on_stop: Callable[[ChannelClosedError], None]
+    on_loss: Callable[[RemoteError, int], None]
+    """Gets the loss, and the number of the last consumed frame."""
+    on_reverse_loss: Callable[[RemoteError], None]
+    """Called when a peer cannot deliver that channel to this node."""
+    flush: Callable[[], None]
+    """Queues the rows that the exchange has collected."""
+
+
+@dataclass(slots=True, eq=False)
+class SenderContext:
+    """What all links of a sender share."""
+
+    local: NodeId
+    config: ShuffleConfig
+    network: Network
+    rng: random.Random
+    resolve: Callable[[NodeId], Awaitable[str]]
+    incarnation: Callable[[], Incarnation]
+    peer_states: PeerStates
+    exchanges: dict[str, ChannelCallbacks] = field(default_factory=dict)
+    report_loss: Callable[[str, RemoteError], None] = lambda _channel, _error: None
+    """Reports a channel of a failed link to its peer, by another path; set by exchanges."""
+
+
 class Connector:
     """Makes the connections of ``session``. ``receive`` reads frames and passes them to it."""
 
     def __init__(
         self,
-        local: NodeId,
         session: OutboundSession,
-        config: ShuffleConfig,
-        network: Network,
-        resolve: Callable[[], Awaitable[str]],
-        rng: random.Random,
-        incarnation: Callable[[], Incarnation],
+        sender: SenderContext,
         receive: Callable[[ByteStream, FrameDecoder], Awaitable[None]],
     ) -> None:
         self.addr = ""
@@ -63,15 +90,9 @@ class Connector:
         self._last_symptom: Symptom | None = None
         self.timed_out: RemoteError | None = None
         """The latest error of :meth:`give_up`."""
-        self.budget = DialBudget(config)
+        self.budget = DialBudget(sender.config)
         """The time budget for attempts since the last connection."""
-        self._local = local
-        self._session = session
-        self._config = config
-        self._network = network
-        self._resolve = resolve
-        self._rng = rng
-        self._incarnation = incarnation
+        self._session, self._sender, self._config = session, sender, sender.config
         self._receive = receive
         self._attempt: anyio.CancelScope | None = None
         """The scope of the attempt and its backoff; cancelled to restart dialling."""
@@ -79,7 +100,8 @@ class Connector:
     @property
     def ends(self) -> LinkEnds:
         """The link of the latest attempt, for error messages."""
-        return LinkEnds(self._local, self._session.peer, self.addr, "TCP", source_host(self.addr))
+        local, peer = self._sender.local, self._session.peer
+        return LinkEnds(local, peer, self.addr, "TCP", source_host(self.addr))
 
     @property
     def outlasts_close(self) -> bool:
@@ -116,8 +138,8 @@ class Connector:
 
     def pause_s(self, failures: int) -> float:
         """The backoff after that many failures."""
-        config = self._config
-        return backoff_s(failures, config.backoff_initial_s, config.backoff_max_s, self._rng)
+        config, rng = self._config, self._sender.rng
+        return backoff_s(failures, config.backoff_initial_s, config.backoff_max_s, rng)
 
     def give_up(self, after_s: float) -> RemoteError:
         """The error for a peer that was not reached in ``after_s``."""
@@ -133,7 +155,7 @@ class Connector:
         resolved = False
         try:
             with attempt(budget):
-                self.addr = await self._resolve()
+                self.addr = await self._sender.resolve(self._session.peer)
                 resolved = True
                 return await self._dial(budget)
         except (HandshakeRefusedError, PeerLostError):
@@ -167,13 +189,13 @@ class Connector:
         session = self._session
         if session.outstanding:  # the handshake releases the GIL dozens of times
             GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
-        stream = await self._network.connect(self.addr)
+        stream = await self._sender.network.connect(self.addr)
         if not session.is_established:
-            session.incarnation = self._incarnation()
+            session.incarnation = self._sender.incarnation()
         try:
             with handshaking(stream, budget):
                 check_certificate(self._config.cluster, session.peer, await certified(stream))
-                nonce = self._rng.randbytes(NONCE_BYTES)
+                nonce = self._sender.rng.randbytes(NONCE_BYTES)
                 await stream.send_vectored([encode_preface(), session.hello(nonce)])
                 session.on_preface(await receive_exactly(stream, PREFACE.size))
                 decoder = FrameDecoder(refuse_data)
@@ -195,13 +217,3 @@ def _is_refusal(error: Exception) -> TypeGuard[ProtocolError | StreamUntrustedEr
     if isinstance(error, StreamUntrustedError):
         return error.reason == "key"
     return isinstance(error, ProtocolError) and error.reason == "release"
-
-
-def check_certificate(cluster: str, peer: NodeId, uris: Collection[str] | None) -> None:
-    """Check that the certificate with these ``uris`` is that of ``peer``; None without TLS.
-
-    Raises :class:`~laminar.errors.ProtocolError` when it is not.
-    """
-    uri = node_uri(cluster, peer)
-    if uris is not None and uri not in uris:
-        raise ProtocolError("certificate", f"the certificate of {peer} lacks {uri}")

@@ -32,10 +32,6 @@ class LossReports:
         """The channels that have an unreported loss."""
         return list(self._due)
 
-    def pending(self, channel: str, error: RemoteError) -> bool:
-        """Whether ``error`` has yet to be raised on ``channel``."""
-        return self._due.get(channel) is error
-
     def add(self, channel: str, error: RemoteError) -> None:
         """Record a loss on ``channel``, to be raised by its next use."""
         self._due[channel] = error

@@ -68,10 +68,10 @@ class OutboundSession:
         self.round = 0
         self._number = 0
         """The round that began this session."""
-        self._table = ChannelTable(peer, config, budget or SendBudget(config))
-        self.channels = self._table.by_name
-        self.losses = self._table.losses
-        self.stopped = self._table.stopped
+        self.table = ChannelTable(peer, config, budget or SendBudget(config))
+        self.channels = self.table.by_name
+        self.losses = self.table.losses
+        self.stopped = self.table.stopped
         self.scheduler = ChannelScheduler(adaptive=config.compression == "auto")
         self.flushed = 0
         """The newest flush token that the peer has confirmed."""
@@ -85,7 +85,7 @@ class OutboundSession:
         self._local = local
         self._config = config
         self._keyring = keyring
-        self._by_number = self._table.by_number
+        self._by_number = self.table.by_number
         self._pong: int | None = None
         self._ping = False
         self._peer_session: tuple[Incarnation, int] | None = None
@@ -108,13 +108,9 @@ class OutboundSession:
         """
         channel = self.channels.get(name)
         if channel is None:
-            channel = self._table.open(name)
+            channel = self.table.open(name)
             self.scheduler.add(channel)
         return channel
-
-    def can_open(self, name: str) -> bool:
-        """Whether the channel ``name`` is new, and opening it would raise no error."""
-        return self._table.can_open(name)
 
     def open_probe(self, name: str) -> None:
         """Open an empty channel that flushes and barriers skip, to see if the peer stops it."""
@@ -128,23 +124,19 @@ class OutboundSession:
 
     def hand_over(self, name: str) -> None:
         """Release an ended channel; see :meth:`ChannelTable.hand_over`."""
-        self._table.hand_over(name)
+        self.table.hand_over(name)
         self._free_released()
-
-    def supersede(self, exchange: str, epoch: int) -> None:
-        """Stop reporting losses in the epochs of ``exchange`` before ``epoch``."""
-        self._table.supersede(exchange, epoch)
 
     def set_fingerprint(self, name: str, fingerprint: Mapping[str, str]) -> None:
         """Send ``fingerprint`` ahead of whatever is queued on the channel from now on."""
-        self._table.fingerprints[name] = fingerprint
+        self.table.fingerprints[name] = fingerprint
         if (channel := self.channels.get(name)) is not None:
             channel.fingerprint, channel.fingerprint_due = fingerprint, True
             self.scheduler.add(channel)
 
     def release(self, name: str, *, drop: bool = False, failure: str = "") -> None:
         """Release a channel that has no users left; see :meth:`ChannelTable.release`."""
-        self._table.release(name, drop=drop, failure=failure)
+        self.table.release(name, drop=drop, failure=failure)
         self._confirm_consumed()
         self._free_released()
 
@@ -153,7 +145,7 @@ class OutboundSession:
 
         A pending flush comes first, because another would make it wait for later frames.
         """
-        if self.flushed >= self._flush_wanted and not self._table.free_flushed():
+        if self.flushed >= self._flush_wanted and not self.table.free_flushed():
             self.request_flush()
 
     def offer(self, message: Sendable, *, in_turn: bool = False) -> bool:
@@ -201,15 +193,10 @@ class OutboundSession:
         self.scheduler.add(channel)
         return True
 
-    @property
-    def queued(self) -> int:
-        """Increases whenever something is queued."""
-        return self._table.queued
-
     def request_flush(self) -> int:
         """Ask the peer to confirm all that was queued until now; the token to wait for."""
-        queued = self._table.queued
-        if not any(channel.used or not channel.announced for channel in self._table.public):
+        queued = self.table.queued
+        if not any(channel.used or not channel.announced for channel in self.table.public):
             self._flush_covers = queued  # all of it was consumed, hence received
         elif queued > self._flush_covers:
             self._flush_covers = queued
@@ -230,7 +217,7 @@ class OutboundSession:
     @property
     def outstanding(self) -> bool:
         """Whether the peer may lack something that was sent to it."""
-        return self.flushed < self._flush_wanted or self._table.used
+        return self.flushed < self._flush_wanted or self.table.used
 
     @property
     def unconsumed(self) -> str:
@@ -324,7 +311,7 @@ class OutboundSession:
         elif frame.kind in (Kind.CREDIT, Kind.GRANT):
             self._on_credit(frame)
         elif frame.kind == Kind.STOP:
-            if not self._table.stop(frame.channel, control.decode_close(body).reason):
+            if not self.table.stop(frame.channel, control.decode_close(body).reason):
                 raise ProtocolError("channel", f"a Stop for unknown channel {frame.channel}")
             self._confirm_consumed()
         elif frame.kind == Kind.PONG:
@@ -358,21 +345,21 @@ class OutboundSession:
         self._received = received
         window_bytes = min(self._config.window_bytes, welcome.window_bytes)
         control_frames = min(self._config.control_frames_max, welcome.control_frames)
-        self._table.window_bytes, self._table.control_frames = window_bytes, control_frames
-        self._table.exclusive_bytes = welcome.exclusive_bytes or UNLIMITED
+        self.table.window_bytes, self.table.control_frames = window_bytes, control_frames
+        self.table.exclusive_bytes = welcome.exclusive_bytes or UNLIMITED
         self.scheduler.clear()
-        known = self._table.connected(welcome.channels)
+        known = self.table.connected(welcome.channels)
         for channel in self._by_number.values():
             channel.announced = channel.scheduled = False
             window = channel.window
             window.window_bytes, window.control_frames = window_bytes, control_frames
-            window.exclusive_bytes = self._table.exclusive_bytes
+            window.exclusive_bytes = self.table.exclusive_bytes
             nothing_new = window.consumed, window.consumed
             window.rewind(*known.get(channel.name, nothing_new))
             channel.settle()
             self.scheduler.add(channel)
         # A flush waits for announcements.
-        if all(candidate.name in known for candidate in self._table.public):
+        if all(candidate.name in known for candidate in self.table.public):
             self._confirm_consumed()
         self._flush_sent = self.flushed
         self.state = State.OPEN
@@ -385,16 +372,15 @@ class OutboundSession:
             return
         if before[0] == incarnation:
             self.end_cause = PeerLostError(
-                f"peer {self.peer} abandoned the session: unconsumed data is lost",
-                peer=self.peer,
+                f"peer {self.peer} abandoned the session: unconsumed data is lost", peer=self.peer
             )
         else:
             self.end_cause = PeerRestartedError(
                 f"peer {self.peer} restarted: unconsumed data is lost", peer=self.peer
             )
-        if any(channel.exposed for channel in self._table.public):
+        if any(channel.exposed for channel in self.table.public):
             self.lost = self.end_cause
-        self._table.reset(self.end_cause, lambda channel: channel.exposed)
+        self.table.reset(self.end_cause, lambda channel: channel.exposed)
 
     def abandon(self, error: RemoteError) -> bool:
         """Abandon the peer, failing unconsumed data with ``error``; return whether there was any.
@@ -406,7 +392,7 @@ class OutboundSession:
         if outstanding:
             self.lost = error
             self.flushed = self._flush_wanted
-        self._table.reset(error, lambda channel: channel.used)
+        self.table.reset(error, lambda channel: channel.used)
         self._peer_session = None
         return outstanding
 
@@ -427,14 +413,14 @@ class OutboundSession:
                 channel.on_credit_flags(self.peer, frame.flags)
             channel.window.consume(frame.sequence)
             channel.settle()
-            self._table.consumed(channel)
+            self.table.consumed(channel)
             self._confirm_consumed()
-        elif frame.channel not in self._table.resetting:
+        elif frame.channel not in self.table.resetting:
             raise ProtocolError("channel", f"credit for unknown channel {frame.channel}")
 
     def _confirm_consumed(self) -> None:
         """Complete pending flushes once all is consumed, as the peer may close before its PONG."""
-        if self.flushed < self._flush_wanted and not self._table.used:
+        if self.flushed < self._flush_wanted and not self.table.used:
             self.flushed = self._flush_wanted
 
     # -- what goes onto the wire ---------------------------------------------------------
@@ -444,8 +430,8 @@ class OutboundSession:
         """Whether :meth:`take` may return something."""
         return bool(
             self.scheduler
-            or self._table.to_reset
-            or self._table.failures
+            or self.table.to_reset
+            or self.table.failures
             or self._ping
             or self._pong is not None
             or self._flush_sent < self._flush_wanted
@@ -456,27 +442,22 @@ class OutboundSession:
         """The next buffers to send, about ``bytes_max`` in all; empty when there is nothing."""
         if self.state is State.DETACHED:  # the writer of a cancelled connection may still run
             return []
-        buffers: list[Outgoing] = self._take_keepalives()
-        for name, failure in self._table.take_resets().items():
+        buffers: list[Outgoing] = []
+        if self._pong is not None:
+            buffers.append(encode_frame(Kind.PONG, sequence=self._pong))
+        if self._ping:
+            buffers.append(encode_frame(Kind.PING, sequence=self.flushed))
+        self._pong, self._ping = None, False
+        for name, failure in self.table.take_resets().items():
             buffers.append(encode_frame(Kind.RESET, control.encode_reset(name, failure)))
         self.scheduler.take(bytes_max, self.channels, buffers, now)
         self._take_requests(buffers)
         return join_small(buffers)
 
-    def _take_keepalives(self) -> list[Outgoing]:
-        signs: list[Outgoing] = []
-        if self._pong is not None:
-            signs.append(encode_frame(Kind.PONG, sequence=self._pong))
-            self._pong = None
-        if self._ping:
-            signs.append(encode_frame(Kind.PING, sequence=self.flushed))
-            self._ping = False
-        return signs
-
     def _take_requests(self, buffers: list[Outgoing]) -> None:
         """Append a flush PING after the frames that it covers, and CLOSE after all frames."""
         if self._flush_sent < self._flush_wanted and all(
-            channel.past_flush_mark for channel in self._table.public
+            channel.past_flush_mark for channel in self.table.public
         ):
             self._flush_sent = self._flush_wanted
             buffers.append(encode_frame(Kind.PING, sequence=self._flush_sent))
@@ -485,4 +466,4 @@ class OutboundSession:
             buffers.append(self._close_frame)
 
     def _all_sent(self) -> bool:
-        return all(channel.idle for channel in self._table.public)
+        return all(channel.idle for channel in self.table.public)

@@ -10,6 +10,7 @@ from math import inf
 import anyio
 
 from laminar.shuffle.outbound.channel import OutboundChannel
+from laminar.support.watching import Wakeup
 
 _log = logging.getLogger(__name__)
 
@@ -21,7 +22,7 @@ class SendStall:
         self._what = channel, after_s, peer
         self._deadline = anyio.current_time() + after_s
 
-    async def wait(self, progress: anyio.Event, describe_failure: Callable[[], str] = str) -> None:
+    async def wait(self, progress: Wakeup, describe_failure: Callable[[], str] = str) -> None:
         """Wait for ``progress``; ``describe_failure`` is empty unless the connection is broken."""
         with anyio.CancelScope(deadline=self._deadline):
             await progress.wait()

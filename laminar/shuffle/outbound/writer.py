@@ -49,7 +49,10 @@ class Writer:
         try:
             while not session.close_sent:
                 frames_sent = session.scheduler.frames_sent
-                buffers = await self._take_compressed() if adaptive else self._take_plain()
+                if adaptive:
+                    buffers = await self._take_compressed()
+                else:
+                    buffers = cast("list[SendBuffer]", session.take(WRITE_BYTES))
                 if session.scheduler.frames_sent > frames_sent:  # not only a keepalive
                     GIL_MONITOR.record_transfer(may_shorten=self._config.shorten_switch_interval)
                 if buffers:
@@ -66,9 +69,6 @@ class Writer:
             stream.close()  # the reader then fails and ends the connection
         finally:
             self.wakeup = None
-
-    def _take_plain(self) -> Sequence[SendBuffer]:
-        return cast("list[SendBuffer]", self._session.take(WRITE_BYTES))
 
     async def _take_compressed(self) -> Sequence[SendBuffer]:
         """Take the next buffers, with the frames compressed that the rule has chosen."""

@@ -239,7 +239,7 @@ async def test_successive_exchanges_leak_nothing():
                 for node in (a, b):
                     tasks.start_soon(participate, node, epoch)
         await eventually(lambda: (retained(a), retained(b)) == (NOTHING, NOTHING))
-        assert not a.sender._links["b"].session._table._closed_names
+        assert not a.sender._links["b"].session.table._closed_names
 
 
 @limited

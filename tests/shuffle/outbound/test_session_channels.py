@@ -204,7 +204,7 @@ class TestRelease:
         for number in range(10):
             out.offer(Data(rows(), f"a{number}"))
             out.release(f"a{number}")
-        assert (out.channels, out._table.to_reset, out._table.resetting) == ({}, [], set())
+        assert (out.channels, out.table.to_reset, out.table.resetting) == ({}, [], set())
 
 
 class TestStop:

@@ -2,13 +2,13 @@
 
 import pytest
 
+from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, HandshakeRefusedError, PeerLostError, ProtocolError
 from laminar.security.keyring import key_id
-from laminar.shuffle.outbound.connector import check_certificate
 from laminar.shuffle.outbound.session import State
 from laminar.wire import control
-from laminar.wire.authentication import Challenger
-from laminar.wire.frames import Frame, Kind, encode_preface
+from laminar.wire.frames import PREFACE, Frame, Kind, encode_preface
+from laminar.wire.handshake import ServerHandshake, check_certificate
 from laminar.wire.messages import Challenge, Close, Data
 from tests.shuffle.outbound.sessions import (
     connect,
@@ -80,12 +80,12 @@ class TestHandshake:
             with pytest.raises(ProtocolError) as caught:
                 out.on_frame(welcome())
             assert caught.value.reason == "key"
-            challenger = Challenger([key], b"t" * 32, "you", encode_preface())
-            greeting = control.decode_hello(hello.body)
-            challenge = challenger.challenge(greeting, hello.body, encode_preface())
-            out.on_frame(Frame(Kind.CHALLENGE, 0, 0, 0, control.encode(challenge)))
+            server = ServerHandshake("you", ShuffleConfig(), [key], b"t" * 32)
+            server.on_preface(encode_preface())
+            (challenge,) = frames_of([server.on_frame(hello)[PREFACE.size :]])
+            out.on_frame(challenge)
             (proof,) = frames_of([out.take_proof()])
-            challenger.check(control.decode_proof(proof.body))
+            assert server.on_frame(proof) == control.decode_hello(hello.body)
             assert out.take_proof() == b""
             out.on_frame(welcome())
             assert out.state is State.OPEN
