@@ -59,11 +59,6 @@ class Concatenator:
         self._untrimmed, self._views, self._unifies, self._concat_copies = facts[1:]
         self._unified_bytes_max = min(unified_bytes_max, UNIFIED_BYTES_MAX)
 
-    @property
-    def has_dictionaries(self) -> bool:
-        """Whether any column, at any depth, is dictionary-encoded."""
-        return bool(self.encoded_columns)
-
     @cached_property
     def index_schema(self) -> pa.Schema:
         """The schema with indices in place of dictionary-encoded arrays."""

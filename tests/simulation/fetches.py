@@ -253,7 +253,7 @@ class World:
             memory_limit=rng.choice((1, "64MiB")),
         )
         self.model.append((rows, [await self.services[name].write("s", table, options)]))
-        self.network.fired.update(["spilled"] * bool(self.services[name].store.sizes()[2]))
+        self.network.fired.update(["spilled"] * bool(self.services[name].store.usage.spilled_bytes))
 
     async def drop(self, name: str) -> None:
         output = self.rng.choice([it for _, each in self.model for it in each])
@@ -431,7 +431,9 @@ class World:
             require(not any(left.values()), "leak", f"{name}: {left}")
             process.check_drops()
             await service.drop_shuffle("s")
-            require(service.store.sizes() == (0, 0, 0), "leak", f"{name} has outputs after a drop")
+            held = service.statistics()
+            sizes = held.outputs, held.held_bytes, held.spilled_bytes
+            require(sizes == (0, 0, 0), "leak", f"{name} has outputs after a drop")
 
 
 def run_seed(seed: int) -> Outcome[None]:

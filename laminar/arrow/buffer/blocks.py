@@ -267,7 +267,7 @@ def encode(
         for piece in split_rows(batch, block_bytes, sys.maxsize):
             rows = concatenator.prune(concatenator.trim(piece.rows))
             data = rows.serialize()
-            if concatenator.has_dictionaries:
+            if concatenator.encoded_columns:
                 address = concatenator.dictionary_address(rows, kept_addresses)
                 if address in header_by_address:
                     header = header_by_address[address]

@@ -27,11 +27,11 @@ READ_BYTES_MAX: Final = 4 << 20
 
 
 class UnreadableRunError(Exception):
-    """The run at ``position`` among the inputs of a merge is damaged, or was dropped."""
+    """``run``, an input of a merge, is damaged or was dropped."""
 
-    def __init__(self, position: int, cause: Exception) -> None:
+    def __init__(self, run: Run, cause: Exception) -> None:
         super().__init__(str(cause))
-        self.position = position
+        self.run = run
 
 
 class MergeMemory(NamedTuple):
@@ -70,9 +70,7 @@ def merge_steps(
         sizes[run.index.partitions] += run.partition_bytes()
     read_bytes = min(READ_BYTES_MAX, memory.ahead_bytes // len(chain_starts(runs)))
     cache = HeaderCache(memory.ahead_bytes)
-    cursors = [
-        _Cursor(run, position, concatenator, cache, read_bytes) for position, run in enumerate(runs)
-    ]
+    cursors = [_Cursor(run, concatenator, cache, read_bytes) for run in runs]
     for span in bounded_spans(sizes, memory.window_bytes):
         window = range(span.start, span.stop)
         reached = np.flatnonzero((firsts < window.stop) & (lasts >= window.start)).tolist()
@@ -114,22 +112,16 @@ class _Cursor:
     """The position of a merge in one run."""
 
     def __init__(
-        self,
-        run: Run,
-        position: int,
-        concatenator: Concatenator,
-        cache: HeaderCache,
-        read_bytes: int,
+        self, run: Run, concatenator: Concatenator, cache: HeaderCache, read_bytes: int
     ) -> None:
-        self._cache = cache
-        self._index, self._position = run.index, position
+        self._run, self._cache = run, cache
         self._concatenator, self._read_bytes = concatenator, read_bytes
         self._unread = run.slices(0, int(run.index.starts[-1]), read_bytes)
         self._ahead: deque[pa.RecordBatch] = deque()
 
     def take(self, window: range) -> Iterator[pa.RecordBatch]:
         """The run's rows in ``window``, which must follow the previous window."""
-        start, stop = self._index.span(window.start, window.stop)
+        start, stop = self._run.index.span(window.start, window.stop)
         missing = stop - start
         while missing:
             if not self._ahead:
@@ -161,4 +153,4 @@ class _Cursor:
         try:
             self._ahead += decoder.decode_all(slices, self._concatenator)
         except (ProtocolError, SpillError) as error:
-            raise UnreadableRunError(self._position, error) from error
+            raise UnreadableRunError(self._run, error) from error

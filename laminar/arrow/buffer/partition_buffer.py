@@ -179,7 +179,7 @@ class PartitionBuffer:
         self._is_retained = _retained is not None
         self._usages = [pool._usage] if _retained is None else [pool._usage, _retained]
         self._concatenator = Concatenator(schema)
-        may_prune = self._is_retained and self._concatenator.has_dictionaries
+        may_prune = self._is_retained and self._concatenator.encoded_columns
         self._distinct = DistinctDictionaries() if may_prune else None
         """Kept while a retained output with dictionaries is written."""
         self._shared_bytes = self._concatenator.grain_bytes

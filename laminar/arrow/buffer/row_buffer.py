@@ -56,12 +56,8 @@ class Holding:
         self.limit_bytes = limit_bytes
         self._runs: dict[int, list[Run]] = {}
         self._bytes: dict[int, int] = {}
-        self._total = 0
-
-    @property
-    def size_bytes(self) -> int:
+        self.size_bytes = 0
         """The size of all buffered rows, including overhead."""
-        return self._total
 
     @property
     def largest_bytes(self) -> int:
@@ -77,7 +73,7 @@ class Holding:
             run = Run(partition, batch, start, stop, size)
             self._runs.setdefault(partition, []).append(run)
             self._bytes[partition] = self._bytes.get(partition, 0) + size
-            self._total += size
+            self.size_bytes += size
 
     def due(self) -> dict[int, list[Run]]:
         """Remove and return the runs to write now; empty below the limit.
@@ -85,9 +81,9 @@ class Holding:
         At the limit, all partitions are flushed except those under half the mean size, which would
         make undersized row groups.
         """
-        if self._total < self.limit_bytes:
+        if self.size_bytes < self.limit_bytes:
             return {}
-        fair_share = self._total / (2 * len(self._runs))
+        fair_share = self.size_bytes / (2 * len(self._runs))
         chosen = [partition for partition, size in self._bytes.items() if size >= fair_share]
         taken = {partition: self._runs.pop(partition) for partition in chosen}
         self._keep([run for runs in self.rest().values() for run in runs])
@@ -96,7 +92,7 @@ class Holding:
     def rest(self) -> dict[int, list[Run]]:
         """Remove and return all runs."""
         taken, self._runs = self._runs, {}
-        self._bytes, self._total = {}, 0
+        self._bytes, self.size_bytes = {}, 0
         return taken
 
     def _keep(self, runs: list[Run]) -> None:

@@ -124,9 +124,8 @@ class ThreadCalls:
         """Receive the responses that have waited too long for their consumers."""
         sent_before = time.monotonic() - TAKE_OVER_S
         for call, sent in self._unreceived.copy().items():
-            if (self._closed or sent.at <= sent_before) and self._unreceived.pop(
-                call, None
-            ) is not None:
+            is_due = self._closed or sent.at <= sent_before
+            if is_due and self._unreceived.pop(call, None) is not None:
                 self._resume(call, sent, is_intact=True)
 
     def close(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
@@ -31,29 +31,45 @@ Key: TypeAlias = Column | Sequence[Column] | Mapping[str, Order] | Mapping[int, 
 DEFAULT_PARTITIONS: Final = 64
 
 
-class Routing:
-    """The options of :meth:`laminar.Node.shuffle` that place rows. Raises ``ConfigError``."""
+class RoutingOptions(NamedTuple):
+    """The options of :meth:`laminar.Node.shuffle` that place rows."""
 
-    def __init__(
-        self,
-        node: NodeId,
-        nodes: Sequence[str],
-        *,
-        by: Key | None,
-        partitions: int | None,
-        hash: HashName,  # noqa: A002
-        boundaries: pa.RecordBatch | pa.Table | None,
-        nulls: Nulls,
-        spread: bool,
-        broadcast: bool,
-        gather: str | None,
-    ) -> None:
+    by: Key | None
+    partitions: int | None
+    boundaries: pa.RecordBatch | pa.Table | None
+    nulls: Nulls
+    hash: HashName
+    spread: bool
+    broadcast: bool
+    gather: str | None
+
+    def check(self) -> None:
+        """Raise ``ConfigError`` for options that do not go together."""
+        modes = {
+            "by": self.by is not None,
+            "spread": self.spread,
+            "broadcast": self.broadcast,
+            "gather": self.gather is not None,
+        }
+        if len(given := [name for name, is_set in modes.items() if is_set]) > 1:
+            raise ConfigError(f"{' and '.join(given)} are mutually exclusive")
+        if self.boundaries is not None and self.by is None:
+            raise ConfigError("boundaries requires by, the key that they divide")
+        if self.hash != "laminar" and (self.by is None or self.boundaries is not None):
+            raise ConfigError("hash applies only to a shuffle with by and without boundaries")
+
+
+class Routing:
+    """How ``node`` places rows in a shuffle among ``nodes``. Raises ``ConfigError``."""
+
+    def __init__(self, node: NodeId, nodes: Sequence[str], options: RoutingOptions) -> None:
+        by, partitions, boundaries, nulls, function, spread, broadcast, gather = options
         self.nodes = ids = sorted(checked_nodes(nodes))
         if node not in ids:
             raise ConfigError(f"nodes must include this node, {node}; got {', '.join(ids)}")
         if gather is not None and gather not in ids:
             raise ConfigError(f"gather must be one of the nodes, {', '.join(ids)}; got {gather!r}")
-        _check_combination(by, hash, boundaries, spread, broadcast, gather)
+        options.check()
         fixed = 1 if broadcast else None if boundaries is None else len(boundaries) + 1
         self.count = count = _count(partitions, fixed, len(ids) if gather else DEFAULT_PARTITIONS)
         self.spreads = spread
@@ -77,7 +93,7 @@ class Routing:
         self.partitioner: HashPartitioner | NumberedPartitioner
         if by is not None and boundaries is None:
             self.partitioner = HashPartitioner(
-                self._columns, ids, count, placement=placement, hash=hash
+                self._columns, ids, count, placement=placement, hash=function
             )
         else:
             self.partitioner = NumberedPartitioner(
@@ -128,28 +144,6 @@ class Routing:
     @cached_property
     def _fingerprint(self) -> Fingerprint:
         return fingerprint(self.partitioner)
-
-
-def _check_combination(
-    by: Key | None,
-    function: str,
-    boundaries: object,
-    spread: bool,
-    broadcast: bool,
-    gather: str | None,
-) -> None:
-    options = {
-        "by": by is not None,
-        "spread": spread,
-        "broadcast": broadcast,
-        "gather": gather is not None,
-    }
-    if len(given := [name for name, is_set in options.items() if is_set]) > 1:
-        raise ConfigError(f"{' and '.join(given)} are mutually exclusive")
-    if boundaries is not None and by is None:
-        raise ConfigError("boundaries requires by, the key that they divide")
-    if function != "laminar" and (by is None or boundaries is not None):
-        raise ConfigError("hash applies only to a shuffle with by and without boundaries")
 
 
 def _count(given: int | None, fixed: int | None, default: int) -> int:

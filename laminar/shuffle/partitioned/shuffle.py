@@ -42,6 +42,7 @@ from laminar.shuffle.keywords import PartitionKeywords
 from laminar.shuffle.offload import advance, clean_up, in_thread, offload
 from laminar.shuffle.partitioned.bounded_input import BoundedInput, Rows
 from laminar.shuffle.partitioned.received_rows import ReceivedRows
+from laminar.shuffle.partitioned.routing import Routing
 from laminar.shuffle.retained.options import WriteOptions
 from laminar.support.async_only import AsyncOnly
 from laminar.support.forks import is_inherited, refuse_after_fork
@@ -73,7 +74,7 @@ class PartitionedShuffle(AsyncOnly):
         **keywords: Unpack[PartitionKeywords],
     ) -> None:
         options = WriteOptions(**keywords)
-        routing = options.routing_over(node, nodes, broadcast=broadcast, gather=gather)
+        routing = Routing(node, nodes, options.routing_options(broadcast=broadcast, gather=gather))
         schema, memory_limit, spill_dir = options.schema, options.memory_limit, options.spill_dir
         self._routing, self._schema = routing, schema
         if not isinstance(memory_limit, BufferPool):

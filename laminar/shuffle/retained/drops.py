@@ -24,9 +24,8 @@ async def drop_remote_outputs(holders: Holders, outputs: Sequence[ShuffleOutput]
     """Make the holders of ``outputs`` free them. Raises ``RemoteError``."""
     ids: dict[tuple[Holder, int], list[bytes]] = {}
     for output in outputs:
-        ids.setdefault((output._holder, output._location.incarnation), []).append(
-            output._location.id
-        )
+        location = output._location
+        ids.setdefault((output._holder, location.incarnation), []).append(location.id)
     calls = [
         Call(holder, incarnation, Drop(own[start : start + PIECES_MAX]))
         for (holder, incarnation), own in ids.items()

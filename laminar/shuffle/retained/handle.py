@@ -396,15 +396,11 @@ def _migrated(state: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _pack_array(array: Numbers | None) -> tuple[str, bytes] | None:
-    if array is None:
-        return None
-    return array.dtype.str, array.tobytes()
+    return None if array is None else (array.dtype.str, array.tobytes())
 
 
 def _unpack_array(dtype: str, data: bytes) -> Numbers:
-    if not data:
-        return NO_PARTITIONS
-    return np.frombuffer(data, dtype)
+    return np.frombuffer(data, dtype) if data else NO_PARTITIONS
 
 
 _unpack_array_cached: Final = lru_cache(64)(_unpack_array)

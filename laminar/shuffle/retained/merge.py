@@ -70,6 +70,8 @@ class Merge:
         self._output = output
         self._schema = schema
         self._memory = merge_memory(output.pool)
+        self._source_of: dict[Run, ShuffleOutput] = {}
+        """The source to report as lost if a run is unreadable. Those of temporaries have none."""
 
     def new_temporary(self) -> Output:
         """Begin an output that never becomes readable.
@@ -91,7 +93,7 @@ class Merge:
 
         A source in ``copies`` is read from its copy. Raises ``OutputLostError`` and ``SpillError``.
         """
-        runs, run_sources = self._collect_runs(sources, copies)
+        runs = self._collect_runs(sources, copies)
         fan_in = self._memory.fan_in
         # The runs of a chain are read one after another, so a chain counts as one input.
         starts = chain_starts(runs)
@@ -101,39 +103,30 @@ class Merge:
             group_bounds = [*starts[::fan_in], len(runs)]
             for start, stop in pairwise(group_bounds):
                 target = self.new_temporary()
-                yield from self._merge_runs(
-                    runs[start:stop], run_sources[start:stop], target, sources
-                )
+                yield from self._merge_runs(runs[start:stop], target, sources)
                 targets.append(target)
             self._store.drop_all(earlier_temporaries)
 
             runs = [run for target in targets for run in self._runs_of(target)]
-            run_sources = [None] * len(runs)
             starts = chain_starts(runs)
-        yield from self._merge_runs(runs, run_sources, self._output, sources)
+        yield from self._merge_runs(runs, self._output, sources)
 
     def _collect_runs(
         self, sources: Sequence[ShuffleOutput], copies: Mapping[ShuffleOutput, Output]
-    ) -> tuple[list[Run], list[ShuffleOutput | None]]:
-        """Return the runs to merge, and the source of each run (``None`` if it is a copy)."""
+    ) -> list[Run]:
         runs: list[Run] = []
-        run_sources: list[ShuffleOutput | None] = []
         lost: dict[ShuffleOutput, str] = {}
         for source in sources:
             if source in copies:
-                copied_runs = self._runs_of(copies[source])
-                runs += copied_runs
-                run_sources += [None] * len(copied_runs)
-                continue
-            stored_runs = self._store.runs_of(source._location.id)
-            if stored_runs is None:
+                runs += self._runs_of(copies[source])
+            elif (stored_runs := self._store.runs_of(source._location.id)) is None:
                 lost[source] = self._store.why_missing(source._location.id)
             else:
                 runs += stored_runs
-                run_sources += [source] * len(stored_runs)
+                self._source_of |= dict.fromkeys(stored_runs, source)
         if lost:
             raise output_lost_error(sources, lost)
-        return runs, run_sources
+        return runs
 
     def _runs_of(self, temporary: Output) -> list[Run]:
         buffer = temporary.open(self._schema)
@@ -142,17 +135,8 @@ class Merge:
         return runs
 
     def _merge_runs(
-        self,
-        runs: Sequence[Run],
-        run_sources: Sequence[ShuffleOutput | None],
-        target: Output,
-        all_sources: Sequence[ShuffleOutput],
+        self, runs: Sequence[Run], target: Output, all_sources: Sequence[ShuffleOutput]
     ) -> Iterator[bool]:
-        """Merge ``runs`` into ``target``.
-
-        ``run_sources`` has, for each run, the source to report as lost if the run is unreadable,
-        or ``None`` for a run of a temporary output.
-        """
         concatenator = target.open(self._schema)._concatenator
         try:
             for step in merge_steps(runs, concatenator, self._memory):
@@ -160,7 +144,7 @@ class Merge:
                 yield True
         except UnreadableRunError as error:
             target.check_open()
-            source = run_sources[error.position]
+            source = self._source_of.get(error.run)
             if source is None:
                 raise SpillError(
                     f"a merge cannot read what it has spilled: {error}; check the spill folders"

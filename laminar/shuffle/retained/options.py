@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from functools import lru_cache
 from types import NoneType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
@@ -14,7 +14,7 @@ from laminar.model import NodeId
 from laminar.partition.hash_names import HashName
 from laminar.partition.range_partitioner import Nulls
 from laminar.shuffle.partitioned.bounded_input import Placing
-from laminar.shuffle.partitioned.routing import Key, Routing
+from laminar.shuffle.partitioned.routing import Key, Routing, RoutingOptions
 from laminar.shuffle.retained.write_hints import WriteHints
 from laminar.shuffle.stored.client import StoreFolder
 from laminar.storage.store_paths import StorePath
@@ -44,37 +44,22 @@ class WriteOptions(NamedTuple):
         is_unpartitioned = self.by is None and self.partition is None and not self.spread
         broadcast = is_unpartitioned and self.partitions in (None, 1)
         by = tuple(self.by) if type(self.by) is list else self.by
-        key = WriteOptions(
-            by, self.partitions, None, self.boundaries, self.nulls, self.hash, self.spread
-        )
         is_plain = self.boundaries is None and type(self.partitions) in (int, NoneType)
         is_plain = (is_plain and type(self.nulls) is str) and all(
             type(it) is str for it in (by if type(by) is tuple else [by or ""])
         )
-        routing: Routing = (_cached_routing if is_plain else _routing)(key, broadcast)
-        return routing
+        options = self.routing_options(broadcast=broadcast, gather=None)._replace(by=by)
+        return (_cached_routing if is_plain else _routing)(options)
 
-    def routing_over(
-        self, node: NodeId, nodes: Sequence[str], *, broadcast: bool, gather: str | None
-    ) -> Routing:
-        """Build the routing of ``node`` in a shuffle among ``nodes``. Raises ``ConfigError``."""
-        return Routing(
-            node,
-            nodes,
-            by=self.by,
-            partitions=self.partitions,
-            hash=self.hash,
-            boundaries=self.boundaries,
-            nulls=self.nulls,
-            spread=self.spread,
-            broadcast=broadcast,
-            gather=gather,
-        )
+    def routing_options(self, *, broadcast: bool, gather: str | None) -> RoutingOptions:
+        """The options that place rows, with the two that only a partitioned shuffle has."""
+        own = self.by, self.partitions, self.boundaries, self.nulls, self.hash, self.spread
+        return RoutingOptions(*own, broadcast, gather)
 
 
-def _routing(options: WriteOptions, broadcast: bool) -> Routing:
+def _routing(options: RoutingOptions) -> Routing:
     # The fingerprint includes the node's name, so every writer uses the same placeholder.
-    return options.routing_over(NodeId("holder"), ["holder"], broadcast=broadcast, gather=None)
+    return Routing(NodeId("holder"), ["holder"], options)
 
 
-_cached_routing: Final[Any] = lru_cache(16)(_routing)
+_cached_routing: Final[Callable[[RoutingOptions], Routing]] = lru_cache(16)(_routing)

@@ -135,11 +135,8 @@ class ResponseFrame:
             if rows.stored_bytes <= block.stored_bytes:
                 self.blocks[entry.index], first = rows, 0
                 for position, (start, stop) in zip(entry.slices, spans, strict=True):
-                    self._slices[position] = (
-                        *self._slices[position][:2],
-                        first,
-                        first + stop - start,
-                    )
+                    number, header, _, _ = self._slices[position]
+                    self._slices[position] = number, header, first, first + stop - start
                     first += stop - start
         elif verifies and block.stored_bytes:
             block.load()

@@ -126,7 +126,7 @@ class BlockServer:
         """Wait up to ``close_timeout_s`` until no read needs the outputs any more."""
         with anyio.move_on_after(self._config.close_timeout_s):
             is_needed = True
-            while is_needed and self._store.sizes().outputs:
+            while is_needed and self._store.usage:
                 served_bytes = self.served_bytes
                 await anyio.sleep(QUIET_S)
                 is_needed = served_bytes != self.served_bytes or bool(self._active_peers())
@@ -267,9 +267,8 @@ class BlockServer:
                 size_bytes = sum([block.size_bytes for block in frame.blocks if block.stored_bytes])
                 self.served_bytes += size_bytes
                 reader.sent_bytes += size_bytes
-                is_last = (
-                    bool(frame.lost) or (room_bytes := room_bytes - size_bytes) < 0 or not pieces
-                )
+                room_bytes -= size_bytes
+                is_last = bool(frame.lost) or room_bytes < 0 or not pieces
                 buffers = frame.buffers(Flag.MEASURE if rule else 0, is_last=is_last)
                 await self._send(reader, buffers, share_bytes)
             finally:

@@ -254,7 +254,8 @@ class RetainedOutputs:
 
     async def outputs(self, name: str | None) -> list[ShuffleOutput]:
         """List the handles of the finished outputs; see :meth:`laminar.Node.list_outputs`."""
-        return await in_thread(partial(_readable_handles, self.store.list_outputs(name)), None)
+        handles = map(Output.handle, self.store.list_outputs(name))
+        return await in_thread(lambda: list(filter(None, handles)), None)
 
     def member_changed(
         self,
@@ -355,21 +356,16 @@ class RetainedOutputs:
 
     def statistics(self) -> RetainedStatistics:
         """Return a snapshot of the counters of the store, the server and the fetcher."""
-        sizes = self.store.sizes()
+        usage = self.store.usage
         return RetainedStatistics(
-            sizes.outputs,
-            sizes.held_bytes,
-            sizes.spilled_bytes,
+            len(usage),
+            usage.memory_bytes + usage.spilled_bytes,
+            usage.spilled_bytes,
             self._server.served_bytes,
             self.fetcher.fetched_bytes,
             self.fetcher.failed_reads,
             self.store.client.statistics,
         )
-
-
-def _readable_handles(outputs: list[Output]) -> list[ShuffleOutput]:
-    handles = (output.handle() for output in outputs)
-    return [handle for handle in handles if handle is not None]
 
 
 async def _run_steps(steps: Iterator[bool]) -> None:

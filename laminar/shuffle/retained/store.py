@@ -43,15 +43,6 @@ _Index: TypeAlias = dict[str, dict[bytes, Output]]
 """Maps a shuffle name or an owner to its outputs, by id."""
 
 
-class StoreSizes(NamedTuple):
-    """The totals of a store."""
-
-    outputs: int
-    held_bytes: int
-    """The size of all outputs, in memory and on disk."""
-    spilled_bytes: int
-
-
 class Selection(NamedTuple):
     """The first rows of some pieces."""
 
@@ -67,15 +58,15 @@ class OutputStore:
     """The outputs of this process, whose ``location`` has a token of 8 random bytes as its id."""
 
     def __init__(self, location: Callable[[], Location]) -> None:
-        self.node, token = location().node, location().id
+        self.node, self._token = location().node, location().id
         self._location, self._cluster = location, location().cluster
-        self._token = token
         self._counter = count(1)
         self._lock = Lock()
         self._outputs: dict[bytes, Output] = {}
         self._by_name: _Index = {}
         self._by_owner: _Index = {}
-        self._usage: Usage[PartitionBuffer] = Usage()
+        self.usage: Usage[PartitionBuffer] = Usage()
+        """The number and the sizes of the outputs that have rows here."""
         self._pools: WeakValueDictionary[tuple[int, tuple[Path, ...]], BufferPool]
         self._pools = WeakValueDictionary()
         self._closed = False
@@ -116,7 +107,7 @@ class OutputStore:
             output_id = self._token + next(self._counter).to_bytes(8)
             if place is None:
                 location = partial(self._location_of, output_id)
-                output = Output(name, location, owner, pool, self._usage)
+                output = Output(name, location, owner, pool, self.usage)
             else:
                 output = StoredOutput(name, output_id, pool, self.client, place)
             self._outputs[output_id] = output
@@ -151,10 +142,8 @@ class OutputStore:
             elif start < stop and not lost:
                 for found in select(runs, ranges, start, stop - start, bytes_max):
                     if isinstance(found, BlockSlice):
-                        own, count = (
-                            _new_bytes(found, counted, known_headers),
-                            found.stop - found.start,
-                        )
+                        own = _new_bytes(found, counted, known_headers)
+                        count = found.stop - found.start
                     else:
                         own, count = found.size, found.rows.num_rows
                     if rows and (size + own > bytes_max or len(rows) == SLICES_MAX):
@@ -174,9 +163,7 @@ class OutputStore:
     def runs_of(self, output_id: bytes) -> list[Run] | None:
         """Return the runs of a finished output, or ``None`` if this node has no such output."""
         output = self._outputs.get(output_id)
-        if output is None:
-            return None
-        return output.runs()
+        return None if output is None else output.runs()
 
     def why_missing(self, output_id: bytes) -> str:
         """Explain why this node lacks an output, although a handle names it as the holder."""
@@ -223,15 +210,6 @@ class OutputStore:
         with self._lock:
             self._closed = True
         self.drop_all(self.list_outputs(None))
-
-    def sizes(self) -> StoreSizes:
-        """Return the number and size of the outputs."""
-        usage = self._usage
-        return StoreSizes(
-            outputs=len(usage),
-            held_bytes=usage.memory_bytes + usage.spilled_bytes,
-            spilled_bytes=usage.spilled_bytes,
-        )
 
 
 def _new_bytes(found: BlockSlice, counted: set[tuple[int, int]], known: Container[int]) -> int:

@@ -8,7 +8,6 @@ in the order of the partitions, and uploads them at once.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 
 import pyarrow as pa
@@ -42,8 +41,7 @@ class StoredOutput(Output):
         client: StoreClient,
         place: StoreFolder,
     ) -> None:
-        location: Callable[[], Location] = partial(Location, NodeId(""), 0, output_id)
-        super().__init__(name, location, None, pool, Usage())
+        super().__init__(name, partial(Location, NodeId(""), 0, output_id), None, pool, Usage())
         self.upload = Upload(client, place, output_id, self.check_open)
         self.deferred_bytes_max = 0
         """For a caller that waits for the last object itself; see ``Upload.finish``."""

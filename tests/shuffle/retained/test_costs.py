@@ -113,7 +113,7 @@ def test_no_call_does_more_when_the_node_holds_more(nodes):
                 output = node.write_shuffle("used", rows, memory_limit=pool)
                 pool.shrink(pool.memory_bytes - 1)
                 assert node.read_shuffle(output).read_all() == rows
-                assert store.sizes()[0] > outputs
+                assert len(store.usage) > outputs
                 store.drop_all(store.list_outputs("used"))
 
             return min(executed_lines(use) for _ in range(3))
