@@ -184,20 +184,16 @@ class BlockingExchange(BlockingIterator[Aligned]):
         """See :meth:`Exchange.watermark`; an invalid one fails the exchange."""
         limit_s = checked_timeout(timeout_s, self._timeout_s)
         if not (self._may_collect() and self._exchange._steps.pending.add_watermark(timestamp)):
-            with self._failing():
-                self._call(limit_s, self._exchange.watermark, timestamp)
+            self._broadcast(limit_s, self._exchange.watermark, timestamp)
 
     def idle(self, *, timeout_s: float | None = None) -> None:
         """See :meth:`Exchange.idle`."""
-        limit_s = checked_timeout(timeout_s, self._timeout_s)
-        with self._failing():
-            self._call(limit_s, self._exchange.idle)
+        self._broadcast(checked_timeout(timeout_s, self._timeout_s), self._exchange.idle)
 
     def barrier(self, barrier: CheckpointBarrier, *, timeout_s: float | None = None) -> None:
         """See :meth:`Exchange.barrier`; an invalid one fails the exchange."""
         limit_s = checked_timeout(timeout_s, self._timeout_s)
-        with self._failing():
-            self._call(limit_s, self._exchange.barrier, barrier)
+        self._broadcast(limit_s, self._exchange.barrier, barrier)
 
     def end(self, *, timeout_s: float | None = None) -> None:
         """Send end-of-stream to every node; see :meth:`Exchange.end`."""
@@ -223,10 +219,9 @@ class BlockingExchange(BlockingIterator[Aligned]):
         with suppress(ClosedError):  # the node is closed, and the exchange with it
             self._thread.call(self._exchange.fail, error)
 
-    @contextmanager
-    def _failing(self) -> Iterator[None]:
+    def _broadcast(self, limit_s: float, send: Callable[..., Awaitable[None]], *what: Any) -> None:
         try:
-            yield
+            self._call(limit_s, send, *what)
         except Exception as error:
             self._on_error(error)
             raise
