@@ -9,7 +9,6 @@ import logging
 from collections import Counter
 
 import anyio
-from anyio.abc import TaskGroup
 
 from laminar.errors import ProtocolError, StreamBrokenError, StreamError
 from laminar.net.handover import Inlet
@@ -68,21 +67,18 @@ class Dispatcher:
         """Route connections until cancelled, including those queued in the listen backlog."""
         async with anyio.create_task_group() as tasks:
             while True:
-                await self._accept(tasks)
-
-    async def _accept(self, tasks: TaskGroup) -> None:
-        try:
-            stream = await self._listener.accept()
-        except StreamBrokenError:
-            self._count("connection", "accept")
-            await anyio.sleep(PAUSE_S)
-            return
-        if self._undecided >= self._undecided_max:
-            self._count("connection", "handshakes")
-            stream.close()
-            return
-        self._undecided += 1
-        tasks.start_soon(self._pass_on, stream)
+                try:
+                    stream = await self._listener.accept()
+                except StreamBrokenError:
+                    self._count("connection", "accept")
+                    await anyio.sleep(PAUSE_S)
+                    continue
+                if self._undecided >= self._undecided_max:
+                    self._count("connection", "handshakes")
+                    stream.close()
+                    continue
+                self._undecided += 1
+                tasks.start_soon(self._pass_on, stream)
 
     async def _pass_on(self, stream: TcpStream) -> None:
         reason: str | None = "timeout"

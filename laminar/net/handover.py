@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from laminar.errors import StreamBrokenError, StreamClosedError
@@ -38,20 +39,16 @@ class Inlet:
         """Hand over ``stream`` and always close it locally; return the drop reason on failure."""
         try:
             stream.hand_over(self._connections)
-        except BlockingIOError:
-            return "busy"
-        except OSError:
-            return "gone"
+        except OSError as error:
+            return "busy" if isinstance(error, BlockingIOError) else "gone"
         return None
 
     def pass_datagram(self, source: str, datagram: bytes) -> str | None:
         """Forward a datagram from ``source``; return the drop reason on failure."""
         try:
             self._datagrams.send(source.encode() + SOURCE_END + datagram)
-        except BlockingIOError:
-            return "busy"
-        except OSError:
-            return "gone"
+        except OSError as error:
+            return "busy" if isinstance(error, BlockingIOError) else "gone"
         return None
 
     def close(self) -> None:
@@ -61,22 +58,15 @@ class Inlet:
         self.network.close()
 
 
+@dataclass(eq=False)
 class HandedNetwork:
     """The stream and datagram network of a process that shares its port with others."""
 
-    def __init__(
-        self,
-        shard: int,
-        local_addr: str,
-        shared: socket.socket,
-        connections: socket.socket,
-        datagrams: socket.socket,
-    ) -> None:
-        self._shard = shard
-        self._local_addr = local_addr
-        self._shared = shared
-        self._connections = connections
-        self._datagrams = datagrams
+    _shard: int
+    _local_addr: str
+    _shared: socket.socket
+    _connections: socket.socket
+    _datagrams: socket.socket
 
     async def connect(self, addr: str) -> TcpStream:
         """Connect directly over TCP."""

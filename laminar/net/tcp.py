@@ -120,13 +120,11 @@ class TcpStream:
             try:
                 if self._fills:
                     return self._fill(buffer)
-                count = self._socket.recv_into(buffer, 0, _DONT_WAIT)
+                return self._socket.recv_into(buffer, 0, _DONT_WAIT)
             except BlockingIOError:
                 await self._wait(self._until_readable)
-                continue
             except OSError as error:
                 raise self._translate(error) from error
-            return count
 
     def _fill(self, buffer: memoryview) -> int:
         """Receive with one system call, which ends early at a signal or after 20 ms."""
@@ -247,26 +245,24 @@ def _keep_alive(sock: socket.socket, probes: int) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
 
 
+def _tcp_info(sock: socket.socket, layout: struct.Struct) -> tuple[int, ...]:
+    """Fields of Linux's ``struct tcp_info``; empty if this system does not have them."""
+    if sys.platform != "linux":
+        return ()
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, layout.size)
+    return layout.unpack(info) if len(info) == layout.size else ()
+
+
 def _segments_received(sock: socket.socket) -> int | None:
     """How many segments have come from the other host, acknowledgements included."""
-    if sys.platform != "linux":
-        return None
-    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_RECEIVED.size)
-    if len(info) < _SEGMENTS_RECEIVED.size:
-        return None
-    count: int = _SEGMENTS_RECEIVED.unpack(info)[0]
+    (count,) = _tcp_info(sock, _SEGMENTS_RECEIVED) or (0,)
     return count or None  # 0 after a handshake means that the system does not count segments
 
 
 def _stalled_at(sock: socket.socket) -> int | None:
     """The acknowledged bytes, if the next ones time out repeatedly although the peer has room."""
-    if sys.platform != "linux":
-        return None
-    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _RETRANSMISSION.size)
-    if len(info) < _RETRANSMISSION.size:
-        return None
-    timeouts, acknowledged, window = _RETRANSMISSION.unpack(info)
-    return int(acknowledged) if timeouts > 1 and window else None
+    timeouts, acknowledged, window = _tcp_info(sock, _RETRANSMISSION) or (0, 0, 0)
+    return acknowledged if timeouts > 1 and window else None
 
 
 def _unsent(buffers: Sequence[SendBuffer], sent: int) -> list[SendBuffer]:

@@ -15,16 +15,13 @@ from laminar.errors import StreamBrokenError, StreamClosedError
 from laminar.net.address import format_addr, ip_of, is_unspecified, parse_addr, shard_addr, shard_of
 from laminar.net.selector import encode_selector, split_datagram
 from laminar.net.tasks import closed_on_error
-from laminar.net.tcp import close_socket, resolve
+from laminar.net.tcp import CALLS_BEFORE_YIELD, close_socket, resolve
 from laminar.support.forks import open_private
 
 DATAGRAM_BYTES_MAX = 65535
 
 RECEIVE_BUFFER_BYTES = 1 << 20
 """Requested SO_RCVBUF, so that datagrams are not dropped while the process is busy."""
-
-CALLS_BEFORE_YIELD = 16
-"""Consecutive system calls without blocking after which the task yields to the event loop."""
 
 _IP_PKTINFO, _IPV6_PKTINFO = (8, 50) if sys.platform == "linux" else (26, 46)
 """Python does not define these on every version and system."""
