@@ -15,10 +15,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.types as pat
 
-from laminar.partition.gather import decoded, gather, ranges, valid_rows
+from laminar.partition.gather import Positions, decoded, gather, ranges, valid_rows
 
 Flags: TypeAlias = npt.NDArray[np.bool_]
-Positions: TypeAlias = npt.NDArray[np.int64]
 
 
 def equal_values(one: pa.Array[Any], other: pa.Array[Any]) -> Flags:

@@ -16,8 +16,15 @@ from laminar.partition.batch_split import split_by_node
 from laminar.partition.partitioner import Parts, checked_nodes
 
 
+class Keyless:
+    """The base of the partitioners that need no key column."""
+
+    def check(self, schema: pa.Schema) -> None:
+        """Accept any schema."""
+
+
 @checks_arguments()
-class RoundRobinPartitioner:
+class RoundRobinPartitioner(Keyless):
     """Distributes rows, or whole batches, over ``nodes`` round-robin.
 
     Its only state is :attr:`next`, the index of the next destination. Save and restore it to
@@ -36,9 +43,6 @@ class RoundRobinPartitioner:
             raise ConfigError(f"start must be 0 to {len(self.nodes) - 1}, got {start}")
         self.by = by
         self.next = start
-
-    def check(self, schema: pa.Schema) -> None:
-        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """See :class:`~laminar.partition.partitioner.Partitioner`."""
@@ -60,14 +64,11 @@ class RoundRobinPartitioner:
 
 
 @checks_arguments()
-class BroadcastPartitioner:
+class BroadcastPartitioner(Keyless):
     """Sends every row to each of ``nodes``, encoded once for all of them."""
 
     def __init__(self, nodes: Sequence[str]) -> None:
         self.nodes = checked_nodes(nodes)
-
-    def check(self, schema: pa.Schema) -> None:
-        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The batch itself for every node."""
@@ -75,14 +76,11 @@ class BroadcastPartitioner:
 
 
 @checks_arguments()
-class SinglePartitioner:
+class SinglePartitioner(Keyless):
     """Sends all rows to one node."""
 
     def __init__(self, node: str) -> None:
         self.nodes = (node_id(node),)
-
-    def check(self, schema: pa.Schema) -> None:
-        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """The batch itself."""
@@ -90,7 +88,7 @@ class SinglePartitioner:
 
 
 @checks_arguments()
-class CustomPartitioner:
+class CustomPartitioner(Keyless):
     """Sends each row to the node that ``function`` selects.
 
     ``function`` takes a batch and returns one index into ``nodes`` per row, as a numpy array, Arrow
@@ -100,9 +98,6 @@ class CustomPartitioner:
     def __init__(self, function: Callable[[pa.RecordBatch], Any], nodes: Sequence[str]) -> None:
         self.nodes = checked_nodes(nodes)
         self._function = function
-
-    def check(self, schema: pa.Schema) -> None:
-        """Accept any schema; the function validates its own input."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """See :class:`~laminar.partition.partitioner.Partitioner`.

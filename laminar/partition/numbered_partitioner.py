@@ -13,6 +13,7 @@ from laminar.errors import ConfigError
 from laminar.partition.batch_split import split_by_rank
 from laminar.partition.gather import array_of
 from laminar.partition.hash_partitioner import ranks_by_node
+from laminar.partition.keyless_partitioners import Keyless
 from laminar.partition.partitioner import Parts, checked_nodes
 
 PartitionNumbers: TypeAlias = int | Sequence[int] | np.ndarray | pa.Array  # type: ignore[type-arg]
@@ -21,7 +22,7 @@ PartitionNumbers: TypeAlias = int | Sequence[int] | np.ndarray | pa.Array  # typ
 COLUMN: Final = "partition"
 
 
-class NumberedPartitioner:
+class NumberedPartitioner(Keyless):
     """Sends partition ``p`` to ``nodes[placement[p]]``, or to all nodes without a ``placement``.
 
     ``description`` names what else all senders must agree on.
@@ -43,9 +44,6 @@ class NumberedPartitioner:
         column = np.empty(batch.num_rows, self._number_type)
         column[:] = numbers
         return batch.append_column(COLUMN, array_of(column))
-
-    def check(self, schema: pa.Schema) -> None:
-        """Accept any schema."""
 
     def split(self, batch: pa.RecordBatch) -> Parts:
         """Within a part, rows are in order of partition, and otherwise keep their order."""

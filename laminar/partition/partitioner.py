@@ -56,9 +56,9 @@ def key_names(columns: Sequence[str]) -> tuple[str, ...]:
 
 def key_columns(columns: Sequence[Column]) -> tuple[Column, ...]:
     """Like :func:`key_names`. A position may repeat, as when a join compares a column twice."""
-    given = columns if isinstance(columns, str) else tuple(columns)
+    given = tuple(columns)
     if any(isinstance(column, int) for column in given):
-        return tuple(given)
+        return given
     return key_names(cast("Sequence[str]", given))
 
 
