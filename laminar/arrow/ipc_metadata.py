@@ -31,7 +31,6 @@ class Table:
         (self._vtable_bytes,) = _U16.unpack_from(data, self._vtable)
 
     def has(self, field: int) -> bool:
-        """Whether the field is present."""
         return self._place(field) is not None
 
     def u8(self, field: int) -> int:

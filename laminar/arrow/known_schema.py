@@ -25,7 +25,6 @@ class KnownSchema:
         self._written = schema.serialize() if self.subtle else None
 
     def matches(self, schema: pa.Schema) -> bool:
-        """Whether ``schema`` is the same."""
         if not schema.equals(self.schema, True):
             return False
         return self._written is None or bool(schema.serialize().equals(self._written))

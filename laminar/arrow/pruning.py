@@ -46,7 +46,6 @@ class DistinctDictionaries:
         """By column, and by position within that column."""
 
     def add(self, batch: pa.RecordBatch, columns: Iterable[int]) -> None:
-        """Record the dictionaries in ``columns`` of ``batch``."""
         for column in columns:
             for position, new in enumerate(dictionaries_in(batch.column(column))):
                 if new.get_total_buffer_size() > WHOLE_BYTES:

@@ -47,7 +47,6 @@ class Certificates:
         return self._contexts.value[server_side]
 
     def statistics(self) -> ReloadStatistics:
-        """A snapshot."""
         return self._contexts.statistics()
 
 

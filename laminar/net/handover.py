@@ -69,7 +69,6 @@ class HandedNetwork:
     _datagrams: socket.socket
 
     async def connect(self, addr: str) -> TcpStream:
-        """Connect directly over TCP."""
         return await TcpNetwork().connect(addr)
 
     async def listen(self, _: str) -> HandedListener:
@@ -81,7 +80,6 @@ class HandedNetwork:
         return HandedSocket(self._shared, self._datagrams, self._shard)
 
     async def resolve(self, addr: str) -> list[str]:
-        """Resolve ``addr`` as :class:`UdpNetwork` does."""
         return await UdpNetwork().resolve(addr)
 
     def close(self) -> None:

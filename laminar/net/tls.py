@@ -143,7 +143,6 @@ class TlsStream:
 
     @property
     def has_large_records(self) -> bool:
-        """Whether the handshake has agreed on large records."""
         return self._encryptor is not None
 
     async def send_vectored(self, buffers: Sequence[SendBuffer]) -> None:
@@ -342,12 +341,10 @@ class TlsNetwork:
         import_module("laminar.net.records")  # now, because a handshake has a time limit
 
     async def connect(self, addr: str) -> TlsStream:
-        """Connect to ``addr`` on the underlying network."""
         inner = await self._inner.connect(addr)
         return TlsStream(inner, self._settings, server_side=False)
 
     async def listen(self, addr: str) -> TlsListener:
-        """Listen at ``addr`` on the underlying network."""
         return TlsListener(await self._inner.listen(addr), self._settings)
 
 

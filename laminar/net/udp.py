@@ -111,7 +111,6 @@ class UdpSocket:
         return open_private(self._socket.dup)
 
     def close(self) -> None:
-        """Close at once."""
         if not self._closed:
             self._closed = True
             for sock in {self._socket, self._inbox}:

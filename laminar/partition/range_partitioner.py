@@ -270,7 +270,6 @@ def _one_array(column: pa.ChunkedArray[Any]) -> pa.Array[Any]:
 
 
 def _comparable(column: Any, name: str) -> Any:
-    """``column`` as :func:`_comparable_type`."""
     kind: Any = _comparable_type(column.type, name)
     if isinstance(column, pa.ChunkedArray):
         return pa.chunked_array([_comparable(chunk, name) for chunk in column.chunks], kind)

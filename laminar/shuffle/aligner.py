@@ -90,7 +90,6 @@ class _Input(Generic[Item]):
     watermark: int | None = None
 
     def hold(self, item: Item, size: int, last: bool) -> None:
-        """Queue ``item``."""
         self.held.append((item, size))
         self.held_bytes += size
         self.leaving = last
@@ -434,7 +433,6 @@ class BarrierAligner(Generic[Item]):
     # -- watermarks ----------------------------------------------------------------------
 
     def _advance_watermark(self) -> list[Aligned]:
-        """Emit the watermark if it has advanced."""
         inputs: Iterable[_Input[Item]] = self._live.values()
         if self._idle_inputs:
             inputs = [source for source in inputs if source.peer not in self._idle_inputs]

@@ -26,7 +26,6 @@ class NetworkMemory(NamedTuple):
 
     @classmethod
     def of(cls, config: ShuffleConfig) -> NetworkMemory:
-        """The division for ``config``."""
         total = config.network_budget_bytes or NETWORK_MEMORY_BYTES
         direction = total * 5 // 12 if config.network_budget_bytes else UNLIMITED
         exclusive = max(1, direction // 5120)

@@ -53,7 +53,6 @@ class PeerStates:
         self._dead_max = dead_max
 
     def note(self, peer: NodeId, state: PeerState, reason: str = "", incarnation: int = 0) -> None:
-        """Record ``state`` for this ``incarnation`` of ``peer``."""
         before = self._events.pop(peer, None)
         deaths = (before.deaths if before else 0) + state.dead
         self._events[peer] = event = PeerEvent(peer, state, reason, deaths, incarnation)
@@ -64,7 +63,6 @@ class PeerStates:
         return peer in self._events
 
     def is_connected(self, peer: NodeId) -> bool:
-        """Whether the newest state of ``peer`` is ``CONNECTED``."""
         event = self._events.get(peer)
         return event is not None and event.state is PeerState.CONNECTED
 

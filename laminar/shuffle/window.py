@@ -100,7 +100,6 @@ class SendWindow:
         return used == 0 or used + charge <= self.window_bytes
 
     def has_control_capacity(self) -> bool:
-        """Whether a control frame may be queued now."""
         return self.retained_control < self.control_frames
 
     def push(

@@ -64,5 +64,4 @@ class Admission:
         self.handshakes -= 1
 
     def left(self) -> None:
-        """Record that a connection has closed."""
         self.connections -= 1

@@ -63,7 +63,6 @@ class Keepalive:
 
     @property
     def dead(self) -> bool:
-        """Whether the connection was declared dead."""
         return bool(self.cause)
 
     def check(

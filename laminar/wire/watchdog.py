@@ -29,7 +29,6 @@ class Watchdog:
         self._host_responded_at = now
 
     def record_receive(self) -> None:
-        """Record that data has arrived."""
         self.keepalive.received = True
 
     def received_at(self, now: float) -> float:

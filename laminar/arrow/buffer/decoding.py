@@ -66,7 +66,6 @@ class HeaderCache:
         self.headers = kept
 
     def clear(self) -> None:
-        """Evict all headers."""
         self.headers = {}
 
 

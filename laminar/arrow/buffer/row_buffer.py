@@ -61,7 +61,6 @@ class Holding:
 
     @property
     def largest_bytes(self) -> int:
-        """The size of the largest partition."""
         return max(self._bytes.values(), default=0)
 
     def add(self, batch: pa.RecordBatch, stretches: Iterable[tuple[int, int, int]]) -> None:

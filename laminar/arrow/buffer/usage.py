@@ -28,7 +28,6 @@ class Usage(Generic[Buffer]):
         return len(self._sizes)
 
     def buffers(self) -> list[Buffer]:
-        """All buffers of the set."""
         with self._lock:
             return list(self._sizes)
 

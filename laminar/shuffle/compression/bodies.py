@@ -36,7 +36,6 @@ class CompressibleBody:
         self._results: dict[Level, Compressed] = {}
 
     def compress(self, level: Level) -> Compressed:
-        """The body at ``level``."""
         with self.lock or nullcontext():
             result = self._results.get(level)
             if result is None:

@@ -124,7 +124,6 @@ class ExchangeOutput:
 
     @property
     def with_rows(self) -> set[NodeId]:
-        """The nodes that were sent any rows."""
         return set(self._nodes) - self._without_rows
 
     @property
@@ -148,7 +147,6 @@ class ExchangeOutput:
             raise self.failure or ClosedError(f"exchange {self.channel!r} is closed")
 
     def closed_by_peer(self, error: ChannelClosedError) -> None:
-        """Record that a peer has closed the channel."""
         if error.peer in self._nodes and error.peer not in self._dismissed:
             self._local.refuse(error)
 

@@ -56,7 +56,6 @@ def overtake(
 
 
 def _find(held: Held[Item], checkpoint_id: CheckpointId) -> tuple[int, Barrier] | None:
-    """Find the barrier and its index in ``held``."""
     for index, (item, _) in enumerate(held):
         barrier = barrier_in(item)
         if barrier is not None and barrier.barrier.checkpoint_id == checkpoint_id:

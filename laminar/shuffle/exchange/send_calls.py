@@ -62,7 +62,6 @@ class SendCalls:
         await self._sending(self._steps.send(batch, small, unsent, call), unsent)
 
     def finish(self, unsent: UnsentParts) -> None:
-        """Raise the failures of a call."""
         unsent.raise_failures(f"exchange {self._output.channel!r}")
 
     async def _sending(self, send: Awaitable[None], unsent: UnsentParts) -> None:

@@ -57,7 +57,6 @@ class Connection:
         self._is_observed = False
 
     async def send(self, call: Call) -> None:
-        """Send the request of ``call``."""
         await self.stream.send_vectored([call.request()])
 
     async def receive(self, call: Call, thread_clock: Callable[[], float] | None = None) -> None:

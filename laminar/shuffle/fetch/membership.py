@@ -35,7 +35,6 @@ class HolderMembership:
         """The oldest entry comes first."""
 
     def advance(self, elapsed_s: float) -> None:
-        """Advance the clock."""
         self._now_s += elapsed_s
 
     def member_changed(

@@ -107,7 +107,6 @@ class Pools:
             self._count(pool, -1)
 
     def close_idle(self, pool: Pool) -> None:
-        """Close the idle connections of ``pool``."""
         while (connection := pool.take()) is not None:
             self.discard(pool, connection)
 

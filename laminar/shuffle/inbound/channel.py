@@ -122,7 +122,6 @@ class InboundChannel:
 
     @property
     def credit_flags(self) -> int:
-        """The flags of this channel's CREDIT frames."""
         return Flag.NO_ROWS if self.mailbox is not None and self.mailbox.is_stopped else 0
 
     def close(self, reason: str, *, failed: bool = False) -> None:
@@ -143,7 +142,6 @@ class InboundChannel:
 
     @property
     def frames(self) -> int:
-        """Number of frames received."""
         return self.window.received - self._skipped
 
     def read(self, frame: Frame, *, ahead: bool = False) -> ChannelMessage:

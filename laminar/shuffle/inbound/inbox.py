@@ -114,7 +114,6 @@ class Inbox:
             self.put_gone([channel.name], peer, error, channel.session.incarnation)
 
     def put_local(self, lane: LocalLane, message: ChannelMessage, size: int) -> None:
-        """Queue a message of ``size`` bytes from the local node."""
         self._queue.append(Local(lane, message, size))
         self.wake()
 
@@ -182,7 +181,6 @@ class Inbox:
             self._report_all()
 
     def clear(self) -> None:
-        """Drop all queued items."""
         self._queue.clear()
         self._read_channels.clear()
         self._last_read = None
@@ -201,7 +199,6 @@ class Inbox:
 
     @property
     def empty(self) -> bool:
-        """Whether the queue is empty."""
         return not self._queue
 
     @property
@@ -333,7 +330,6 @@ class Inbox:
         await arrival.wait()
 
     def wake(self) -> None:
-        """Wake all waiting consumers."""
         if self._arrival is not None:
             self._arrival.set()
             self._arrival = None

@@ -66,7 +66,6 @@ class Inboxes:
         return set(filter(None, (origin_of(item) for inbox in self for item in inbox._items())))
 
     def close(self, why: str) -> None:
-        """See :meth:`Inbox.close`."""
         self._closed = why
         for inbox in self:
             inbox.close(why)
@@ -150,7 +149,6 @@ class Inboxes:
             self._claimed[channel].put_gone([channel], peer, error)
 
     def expects(self, peer: str, channel: str) -> bool:
-        """Whether a consumer expects ``peer`` on ``channel``."""
         return channel in self._claimed and peer in self._claimed[channel].expected
 
     def expect(self, peer: NodeId, channel: str, incarnation: int) -> None:

@@ -153,7 +153,6 @@ class InboundSession:
             self._budget.update(channel)
 
     def disconnected(self, *, fell_silent: bool) -> None:
-        """The current connection has ended."""
         self.fell_silent = fell_silent
         self.detach()
         if not fell_silent:
@@ -312,7 +311,6 @@ class InboundSession:
         return channel
 
     def ping(self) -> None:
-        """Request a keepalive PING."""
         self._ping = True
 
     def request_receipt(self) -> None:

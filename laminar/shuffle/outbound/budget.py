@@ -74,7 +74,6 @@ class SendBudget:
         return True
 
     def unpin(self, parents: Parents) -> None:
-        """Undo :meth:`pin`."""
         for address in parents:
             entry = self._parents[address]
             entry[1] -= 1

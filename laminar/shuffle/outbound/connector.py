@@ -137,7 +137,6 @@ class Connector:
         return None
 
     def pause_s(self, failures: int) -> float:
-        """The backoff after that many failures."""
         config, rng = self._config, self._sender.rng
         return backoff_s(failures, config.backoff_initial_s, config.backoff_max_s, rng)
 

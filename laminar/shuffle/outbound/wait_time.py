@@ -18,13 +18,11 @@ class Blocked:
         self._counted_until = 0.0
 
     def begin(self, now: float) -> None:
-        """Record that a sender has started waiting."""
         self._ended_s = self.seconds(now)
         self._counted_until = now
         self._waiting += 1
 
     def end(self, now: float) -> None:
-        """Record that a sender has stopped waiting."""
         self._ended_s = self.seconds(now)
         self._counted_until = now
         self._waiting -= 1

@@ -34,7 +34,6 @@ class Writer:
         self._config = config
 
     def wake(self) -> None:
-        """Wake the writer if it is idle."""
         if self.wakeup is not None:
             self.wakeup.set()
             self.wakeup = None

@@ -85,6 +85,5 @@ class ReceivedRows:
         return dict(sorted(total.items()))
 
     def close(self) -> None:
-        """Free the rows."""
         for buffer in self.buffers:
             buffer.close()

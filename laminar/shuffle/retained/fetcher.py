@@ -75,7 +75,6 @@ class _LossCheck:
         self.progress = anyio.Event()
 
     def notice(self, part: Part) -> None:
-        """Take note of the answer to ``part``."""
         self.lost = part.lost | self.lost
         self.progress.set()
 

@@ -25,7 +25,6 @@ class OpenReads:
         """These, and the holders that have lately failed. Reads prefer other copies."""
 
     def add(self, read: Read) -> None:
-        """Register a new read."""
         self._references.add(weakref.ref(read, self._references.discard))
 
     def remove(self, read: Read) -> None:

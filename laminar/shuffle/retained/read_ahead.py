@@ -151,7 +151,6 @@ class ReadAhead:
         self._sequences = active
 
     def clear(self) -> None:
-        """Forget all sequences."""
         self._sequences = {}
 
 

@@ -184,7 +184,6 @@ class OutputStore:
             return list(self._by_owner.get(owner, {}).values())
 
     def owners(self) -> list[str]:
-        """List the nodes that own an output."""
         with self._lock:
             return list(self._by_owner)
 
