@@ -62,7 +62,6 @@ class ControlChannel:
         self._nodes = tuple(nodes)
         self._node, self._name, self._log, self._config = node, name, log, config
         self._fixed, self._nodes_min_given, self._clean = coordinator, nodes_min, clean
-        self._nodes_min = self._minimum()
         self._removed: set[NodeId] = set()
         """Nodes that :meth:`set_nodes` has taken out: only it can add them again."""
         self._topic = f"job {name}"
@@ -111,10 +110,10 @@ class ControlChannel:
         """Set the participants to ``nodes``."""
         before, self._nodes = self._nodes, tuple(nodes)
         self._removed = self._removed.union(before).difference(self._nodes)
-        self._nodes_min = self._minimum()
         self._nodes_changed()
 
-    def _minimum(self) -> int:
+    @property
+    def _nodes_min(self) -> int:
         return self._nodes_min_given or (1 if self._fixed else len(self._nodes) // 2 + 1)
 
     def _nodes_changed(self) -> None:

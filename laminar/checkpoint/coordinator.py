@@ -11,7 +11,7 @@ to append and orders for the nodes. Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -21,7 +21,7 @@ from laminar.checkpoint.messages import Orders, Report
 from laminar.checkpoint.records import Checkpoint, Finished, Generation, Record
 from laminar.config import JobConfig
 from laminar.model import CheckpointId, Epoch, NodeId
-from laminar.state.snapshot import ChunkRef, Json, NodeSnapshot
+from laminar.state.snapshot import ChunkRef, Json
 
 _NONE: Final = CheckpointId(0)
 
@@ -68,7 +68,7 @@ class Coordinator:
         self.append: tuple[int, Record] | None = None
         """The pending record and its number. It remains set until :meth:`recorded`."""
         self.wake_at = inf
-        self.over: str | None = None
+        self.over = "" if history.finished else None
         """Why the job ended: empty on success; ``None`` while it is running."""
         self.newest = history.newest
         """The number of the newest record."""
@@ -101,8 +101,6 @@ class Coordinator:
         self._failed_epochs = 0
         """Epochs that have ended since the last checkpoint."""
         self._not_before = now
-        if history.finished:
-            self.over = ""
 
     # -- outputs -------------------------------------------------------------------------------
 
@@ -243,11 +241,7 @@ class Coordinator:
         """Roll back to the older checkpoint of ``history``."""
         self.damaged = None
         self.restores, self.checkpoint = history.restores, history.checkpoint
-        self._kept = [
-            record_number
-            for record_number in self._kept
-            if record_number <= (history.restores or 0)
-        ]
+        self._kept = [number for number in self._kept if number <= (history.restores or 0)]
         self._decide(now)
 
     def fail(self, reason: str) -> None:
@@ -425,10 +419,16 @@ class Coordinator:
 
     def _decision(self, epoch: _Running, id_: CheckpointId, now: float) -> Checkpoint:
         """The record of checkpoint ``id_``, which every node has saved."""
-        parts = {node: self._reports[node].saved[id_] for node in epoch.incarnations}
         positions = dict(self.checkpoint.positions) if self.checkpoint is not None else {}
-        for part in parts.values():
+        state: dict[str, dict[NodeId, Sequence[ChunkRef]]] = {}
+        transactions: dict[str, list[Json]] = {}
+        for node in epoch.incarnations:
+            part = self._reports[node].saved[id_]
             positions |= part.positions
+            for operator, chunks in part.state.items():
+                state.setdefault(operator, {})[node] = chunks
+            for sink, prepared in part.transactions.items():
+                transactions.setdefault(sink, []).extend(prepared)
         kept = [*self._kept, self.newest + 1][-self._config.checkpoints_kept_max :]
         full = len(kept) == self._config.checkpoints_kept_max
         return Checkpoint(
@@ -440,8 +440,8 @@ class Coordinator:
             nodes=tuple(epoch.incarnations),
             vnodes=self._config.vnodes_max,
             positions={split: at for split, at in positions.items() if at is not None},
-            state=_by_name({node: part.state for node, part in parts.items()}),
-            transactions=_all_transactions(parts.values()),
+            state=state,
+            transactions=transactions,
             transactional=any(self._reports[node].sinks for node in epoch.incarnations),
             last=epoch.last and id_ == max(epoch.begun),
             oldest=kept[0] if full else self._oldest,
@@ -461,23 +461,3 @@ class Coordinator:
         if epoch is not None:
             epoch.committed = record.id
             epoch.begun = {id_: at for id_, at in epoch.begun.items() if id_ > record.id}
-
-
-def _by_name(
-    state: Mapping[NodeId, Mapping[str, Sequence[ChunkRef]]],
-) -> dict[str, dict[NodeId, Sequence[ChunkRef]]]:
-    """Regroup ``state`` from node, then operator, to operator, then node."""
-    by_name: dict[str, dict[NodeId, Sequence[ChunkRef]]] = {}
-    for node, operators in state.items():
-        for operator, chunks in operators.items():
-            by_name.setdefault(operator, {})[node] = chunks
-    return by_name
-
-
-def _all_transactions(parts: Iterable[NodeSnapshot]) -> dict[str, Sequence[Json]]:
-    """The transactions of all nodes, by sink."""
-    by_sink: dict[str, list[Json]] = {}
-    for part in parts:
-        for sink, transactions in part.transactions.items():
-            by_sink.setdefault(sink, []).extend(transactions)
-    return dict(by_sink)

@@ -39,7 +39,7 @@ class JobEpoch:
         generation: Generation,
         checkpoint: Checkpoint | None,
         participant: ParticipantDriver,
-        hold: Callable[[Capturable], None] = lambda _: None,
+        hold: Callable[[Capturable], None],
     ) -> None:
         self._hold = hold
         self.number = participant.epoch
@@ -115,12 +115,11 @@ class JobEpoch:
         exchange = self._node.exchange(
             f"{self._generation.job}/{name}", partitioner, inputs=sources, epoch=self.number
         )
-        receives = self._node.id in partitioner.nodes
         return JobExchange(
             self._participant,
             exchange,
             sends=self._node.id in sources,
-            receives=receives,
+            receives=self._node.id in partitioner.nodes,
             forwards=forwards,
             restore=restore,
             save=save,
@@ -163,7 +162,7 @@ class Sink:
 
     def remember(self, message: Barrier, positions: Mapping[str, Json]) -> None:
         """Add entries to :attr:`JobEpoch.positions`, from the checkpoint of ``message`` on."""
-        self._participant.read(message.barrier.checkpoint_id, positions)
+        self._participant.part.read(message.barrier.checkpoint_id, positions)
 
     def prepare(self, message: Barrier, function: Callable[[], Json]) -> None:
         """Pre-commit: ``function`` makes the output before ``message`` durable but invisible.

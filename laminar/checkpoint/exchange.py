@@ -75,9 +75,9 @@ class JobExchange(AsyncOnly):
         self._next: Aligned | None = None
         """The message that :meth:`more_rows` has read ahead."""
         if sends:
-            participant.expect(self._sent)
+            participant.part.expect(self._sent)
         if receives:
-            participant.expect(self._handled)
+            participant.part.expect(self._handled)
         if receives and save is not None:
             participant.overtakers.append(self._overtake)
         if sends and not forwards:
@@ -376,7 +376,7 @@ class Source:
             barrier = CheckpointBarrier(newest, self._participant.epoch, flags)
             async with self._turn:
                 self._check_whole()
-                self._participant.read(newest, self._positions)
+                self._participant.part.read(newest, self._positions)
                 for exchange in self._all:
                     await exchange.barrier(Barrier(barrier))
         for exchange in self._all:

@@ -24,10 +24,6 @@ def cause_of(error: Exception) -> Exception:
     """
     if isinstance(error, ExceptionGroup):
         error = error.split((*ABSENT, ClosedError))[1] or error.subgroup(ABSENT) or error
-    return _first(error)
-
-
-def _first(error: Exception) -> Exception:
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     return error

@@ -110,9 +110,7 @@ class _Reader:
 
     def newest(self, number: int) -> tuple[int, Record]:
         """The newest record up to ``number`` that can be read."""
-        for candidate in reversed(
-            [record_number for record_number in self._numbers if record_number <= number]
-        ):
+        for candidate in reversed([known for known in self._numbers if known <= number]):
             try:
                 return candidate, self._log.read(candidate)
             except (CorruptObjectError, NotFoundError) as error:

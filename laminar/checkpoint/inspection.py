@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache, partial
 
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint, Record
@@ -27,22 +28,16 @@ def records(log: StoreLog) -> Iterator[tuple[int, Record | str]]:
 
 def damages(store: Store, log: StoreLog) -> list[str]:
     """Describe all corruption in the log and in the chunks that its checkpoints reference."""
-    found = list(_damages(store, log))
-    kept = set(log.numbers())  # a running job deletes old records, and after them their chunks
-    return [damage for number, damage in found if number in kept]
-
-
-def _damages(store: Store, log: StoreLog) -> Iterator[tuple[int, str]]:
-    verified: dict[ChunkRef, str] = {}
+    damage_of = cache(partial(_damage, store))
+    found: list[tuple[int, str]] = []
     for number, record in records(log):
         if isinstance(record, str):
-            yield number, record
+            found.append((number, record))
         elif isinstance(record, Checkpoint):
-            for chunk in record.chunks():
-                if chunk not in verified:
-                    verified[chunk] = _damage(store, chunk)
-                if verified[chunk]:
-                    yield number, f"checkpoint {record.id}: {verified[chunk]}"
+            for damage in filter(None, map(damage_of, record.chunks())):
+                found.append((number, f"checkpoint {record.id}: {damage}"))
+    kept = set(log.numbers())  # a running job deletes old records, and after them their chunks
+    return [damage for number, damage in found if number in kept]
 
 
 def _damage(store: Store, chunk: ChunkRef) -> str:

@@ -99,22 +99,16 @@ class Participant:
 
     def due(self, committed: CheckpointId) -> list[Transaction]:
         """The transactions to commit once checkpoint ``committed`` is committed."""
-        return [
-            transaction for transaction in self._transactions if transaction.checkpoint <= committed
-        ]
+        return [held for held in self._transactions if held.checkpoint <= committed]
 
     def committed(self, transactions: Collection[Transaction]) -> None:
         """``transactions`` are committed."""
-        self._transactions = [
-            transaction for transaction in self._transactions if transaction not in transactions
-        ]
+        self._transactions = [held for held in self._transactions if held not in transactions]
 
     def forget(self, committed: CheckpointId) -> None:
         """Discard the tracking state of the checkpoints up to ``committed``."""
         for kept in (self._positions, self._state, self._unfinished):
-            for checkpoint in [
-                checkpoint_id for checkpoint_id in kept if checkpoint_id <= committed
-            ]:
+            for checkpoint in [id_ for id_ in kept if id_ <= committed]:
                 del kept[checkpoint]
 
     @property

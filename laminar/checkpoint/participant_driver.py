@@ -51,12 +51,12 @@ class ParticipantDriver:
         """One callback for each exchange that allows unaligned checkpoints."""
         self.unclaimed: set[str] = set()
         """Exchanges with rows in flight in the last checkpoint, which are yet to be opened."""
+        self.part = Participant(transactions)
         self.trailing = TrailingRows()
         self.done = False
         self.full_after: CheckpointId | None = None
         self._store = store
         self._tasks = tasks
-        self._part = Participant(transactions)
         self._notify = changed
         self._used = False
         """Whether processing has started."""
@@ -87,7 +87,7 @@ class ParticipantDriver:
     @property
     def saved(self) -> dict[CheckpointId, NodeSnapshot]:
         """This node's completed snapshots for the pending checkpoints."""
-        return self._part.whole(self._orders.begun)
+        return self.part.whole(self._orders.begun)
 
     # -- exchanges and sources -----------------------------------------------------------------
 
@@ -98,10 +98,6 @@ class ParticipantDriver:
                 f"{what} was opened too late: open all exchanges and sinks of an epoch before "
                 "using any of them, so that every checkpoint includes them"
             )
-
-    def expect(self, what: str) -> None:
-        """Require the step ``what`` for every checkpoint; :meth:`mark` completes it."""
-        self._part.expect(what)
 
     def expect_source(self, exchange: str) -> None:
         """``exchange`` needs a source on this node."""
@@ -116,7 +112,7 @@ class ParticipantDriver:
 
     def mark(self, what: str, checkpoint: CheckpointId) -> None:
         """``what`` is done for ``checkpoint``."""
-        self._part.mark(what, checkpoint)
+        self.part.mark(what, checkpoint)
         self._changed()
 
     def open_source(self, exchange: str, inject: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -150,10 +146,6 @@ class ParticipantDriver:
             self.full_after = after
             self._changed()
 
-    def read(self, checkpoint: CheckpointId, positions: Mapping[str, Json]) -> None:
-        """Record the source ``positions`` at the barrier of ``checkpoint``."""
-        self._part.read(checkpoint, positions)
-
     # -- state and output ----------------------------------------------------------------------
 
     def save(self, checkpoint: CheckpointId, operator: str, captured: Captured, to: str) -> None:
@@ -163,7 +155,7 @@ class ParticipantDriver:
             chunks = await anyio.to_thread.run_sync(
                 captured.write, self._store, to, abandon_on_cancel=True
             )
-            self._part.save(checkpoint, operator, chunks)
+            self.part.save(checkpoint, operator, chunks)
 
         self._start(checkpoint, f"state of {operator}", store)
 
@@ -172,7 +164,7 @@ class ParticipantDriver:
 
         async def prepare() -> None:
             data = await anyio.to_thread.run_sync(function, abandon_on_cancel=True)
-            self._part.prepare(Transaction(sink, data, checkpoint))
+            self.part.prepare(Transaction(sink, data, checkpoint))
 
         self._start(checkpoint, f"output of {sink}", prepare)
 
@@ -180,13 +172,13 @@ class ParticipantDriver:
         self, checkpoint: CheckpointId, what: str, function: Callable[[], Awaitable[None]]
     ) -> None:
         """Run ``function`` in the background; ``checkpoint`` is incomplete until it returns."""
-        self._part.begin(checkpoint)
+        self.part.begin(checkpoint)
         turn = self._turns.setdefault(what, anyio.Lock())
 
         async def run() -> None:
             async with turn:  # in checkpoint order
                 await function()
-            self._part.end(checkpoint)
+            self.part.end(checkpoint)
             self._changed()
 
         self._tasks.start_soon(run, name=f"{what} for checkpoint {checkpoint}")
@@ -206,13 +198,13 @@ class ParticipantDriver:
         """Commit the sink transactions of committed checkpoints until the epoch ends."""
         while True:
             committed = self._orders.committed
-            self._part.forget(committed)
+            self.part.forget(committed)
             if self._used and self.unclaimed:
                 raise ConfigError(
                     f"the last checkpoint has in-flight rows for {min(self.unclaimed)!r}, and "
                     "this job has no keyed exchange of that name to restore them to"
                 )
-            due = self._part.due(committed) if self._used else []
+            due = self.part.due(committed) if self._used else []
             if not due:
                 await self._updated.wait()
                 continue
@@ -225,7 +217,7 @@ class ParticipantDriver:
             mine = [transaction for transaction in due if transaction.sink == sink]
             commit = partial(self.sinks[sink], [transaction.data for transaction in mine])
             await anyio.to_thread.run_sync(commit)
-            self._part.committed(mine)
+            self.part.committed(mine)
             self._changed()
 
     async def finish(self) -> None:
@@ -235,7 +227,7 @@ class ParticipantDriver:
         """
         self.trailing.check()
         self._used = True
-        while not self._part.settled:
+        while not self.part.settled:
             await self._updated.wait()
         self.done = True
         self._changed()
