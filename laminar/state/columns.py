@@ -2,12 +2,13 @@
 
 A column is an array with one fixed-width cell per slot. Fixed-width values are stored in the cell.
 Strings and binaries are stored as Arrow views: inline if short, otherwise as a reference to a
-block. For any other type, the cell holds a position in a :class:`~.heap.Heap`.
+block. For any other type, the cell holds a position in a heap.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, Protocol, TypeAlias
 
 import numpy as np
@@ -15,14 +16,24 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.compaction import with_own_values
+from laminar.arrow.compaction import copied_array, with_own_values
+from laminar.arrow.nested_types import any_type
 from laminar.partition.equality import equal_values
-from laminar.partition.gather import bitmap_of, buffer_of, compact, gather, null_row, valid_rows
+from laminar.partition.gather import (
+    bitmap_of,
+    buffer_of,
+    compact,
+    gather,
+    is_view,
+    null_row,
+    valid_rows,
+)
 from laminar.partition.hashing import raw_values
-from laminar.state.heap import SLACK_BYTES, Heap
 from laminar.state.index import Slots
 
 Flags: TypeAlias = npt.NDArray[np.bool_]
+SLACK_BYTES: Final = 16 << 20
+"""Values outside of cells are not worth compacting up to this size."""
 _BLOCKS_MAX: Final = 1024
 _SHORT_BYTES_MAX: Final = 12  # a view inlines up to this; longer ones hold a block and offset
 
@@ -33,9 +44,7 @@ Frozen: TypeAlias = Callable[[], "pa.Array[Any]"]
 class Column(Protocol):
     """The values of one column by slot."""
 
-    @property
-    def cell_bytes(self) -> int:
-        """The size of a cell."""
+    cell_bytes: int
 
     @property
     def outside_bytes(self) -> int:
@@ -212,8 +221,8 @@ class TextColumn(FixedColumn):
     def get(self, slots: Slots) -> pa.Array[Any]:
         """See :class:`Column`."""
         views: Any = super().get(slots)
-        is_view = self._declared_type == self._kind
-        return compact(views) if is_view else views.cast(self._declared_type)
+        keeps_views = self._declared_type == self._kind
+        return compact(views) if keeps_views else views.cast(self._declared_type)
 
     def first(self, count: int) -> pa.Array[Any]:
         """See :class:`Column`."""
@@ -250,17 +259,24 @@ class TextColumn(FixedColumn):
 
 
 class HeapColumn:
-    """A :class:`Column` of any other values."""
+    """A :class:`Column` of any other values. A cell holds a position in an append-only heap.
+
+    The heap consists of immutable chunks, so a snapshot only references them. Chunk sizes decrease
+    geometrically, so there are few chunks and a value is copied a logarithmic number of times.
+    Position 0 is null.
+    """
 
     def __init__(self, kind: pa.DataType) -> None:
-        self._heap = Heap(kind)
+        self._chunks = [null_row(kind)]
+        self._count = 1  # number of values in the heap, including garbage
+        self._has_views = any_type(kind, is_view)
         self._cells = np.zeros(0, np.int64)
         self.cell_bytes = self._cells.itemsize
 
     @property
     def outside_bytes(self) -> int:
         """See :class:`Column`."""
-        return self._heap.nbytes
+        return sum(chunk.get_total_buffer_size() for chunk in self._chunks)
 
     def resize(self, capacity: int) -> None:
         """See :class:`Column`."""
@@ -268,7 +284,15 @@ class HeapColumn:
 
     def set(self, slots: Slots, values: pa.Array[Any]) -> None:
         """See :class:`Column`."""
-        self._cells[slots] = self._heap.append(values)
+        # Copy, because ``values`` may be a small slice of a large buffer.
+        self._chunks.append(
+            copied_array(values) if self._has_views else gather(values, np.arange(len(values)))
+        )
+        while len(self._chunks) > 2 and len(self._chunks[-2]) < 2 * len(self._chunks[-1]):
+            last = self._chunks.pop()
+            self._chunks[-1] = pa.concat_arrays([self._chunks[-1], last])
+        self._cells[slots] = np.arange(self._count, self._count + len(values))
+        self._count += len(values)
 
     def get(self, slots: Slots) -> pa.Array[Any]:
         """See :class:`Column`."""
@@ -281,23 +305,41 @@ class HeapColumn:
     def frozen(self, slots: Slots) -> Frozen:
         """See :class:`Column`."""
         if not len(self._cells):
-            return self._heap.frozen(np.zeros(len(slots), np.int64))
-        places = np.where(slots >= 0, self._cells.take(slots), 0)
-        return self._heap.frozen(places)
+            return partial(_gather, tuple(self._chunks), np.zeros(len(slots), np.int64))
+        positions = np.where(slots >= 0, self._cells.take(slots), 0)
+        return partial(_gather, tuple(self._chunks), positions)
 
     def same(self, slots: Slots, values: pa.Array[Any]) -> Flags:
         """See :class:`Column`."""
         return equal_values(self.get(slots), values)
 
     def is_loose(self, used: int) -> bool:
-        """See :class:`Column`."""
-        return self._heap.is_loose(used)
+        """Whether the heap is large and more than half garbage."""
+        return self._count > 2 * used + 1 and self.outside_bytes > SLACK_BYTES
 
     def compact(self, slots: Slots) -> None:
         """See :class:`Column`."""
-        kept = self._heap.compact(self._cells[slots])
+        self._chunks = [self._chunks[0].slice(0, 1), _gather(self._chunks, self._cells[slots])]
+        self._count = 1 + len(slots)
         self._cells[:] = 0  # free slots refer to nothing
-        self._cells[slots] = kept
+        self._cells[slots] = np.arange(1, self._count)
+
+
+def _gather(chunks: Sequence[pa.Array[Any]], positions: npt.NDArray[np.int64]) -> pa.Array[Any]:
+    """Copy the values at ``positions``, in that order, into a new array."""
+    starts = np.cumsum([0, *map(len, chunks)])
+    chunk_of = np.searchsorted(starts, positions, "right") - 1
+    order, parts = [], []
+    for number, chunk in enumerate(chunks):
+        here = np.flatnonzero(chunk_of == number)
+        if len(here) == len(positions):
+            return gather(chunk, positions - starts[number])
+        if len(here):
+            order.append(here)
+            parts.append(gather(chunk, positions[here] - starts[number]))
+    back = np.empty(len(positions), np.int64)
+    back[np.concatenate(order)] = np.arange(len(positions))
+    return gather(pa.concat_arrays(parts), back)
 
 
 def resized(array: npt.NDArray[Any], capacity: int) -> npt.NDArray[Any]:

@@ -51,7 +51,7 @@ class CapturedLog:
         """See :class:`~laminar.state.snapshot.Captured`; calls must not overlap."""
         new = [segment for segment in self.segments if segment.chunks is None]
         batches = [segment.rows for segment in new]
-        cuts = list(map(_cuts, batches))
+        cuts = [range(0, len(rows), rows_per_block(rows)) for rows in batches]
         blocks = chain.from_iterable(map(_blocks, batches, cuts))
         large = sum(batch.nbytes for batch in batches) > BLOCK_BYTES
         chunks = iter(write_blocks(store, prefix, blocks, COMPRESSION if large else None))
@@ -87,11 +87,6 @@ class RowLog(ABC, Generic[_S]):
             for rows, _ in read_chunks(store, chunks, self.placed_by, vnodes, vnode_count):
                 self.load(rows)
                 self.reserve(0)
-
-
-def _cuts(rows: pa.RecordBatch) -> range:
-    """The first row of each block."""
-    return range(0, len(rows), rows_per_block(rows))
 
 
 def _blocks(rows: pa.RecordBatch, starts: range) -> Iterator[Block]:
