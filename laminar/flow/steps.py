@@ -272,7 +272,7 @@ def result_key(step: Step) -> tuple[str, ...]:
     return fold.by if isinstance(fold, Fold) and fold.window is not None else ()
 
 
-def order_remedies(*, is_sink: bool, suggests_time: bool = True) -> str:
+def order_remedies(*, is_sink: bool, suggests_time: bool) -> str:
     """The advice for a step that no order reaches."""
     remedies = ["pass version= to the sink"] if is_sink else []
     if suggests_time:

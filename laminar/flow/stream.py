@@ -17,12 +17,17 @@ from laminar.errors import ConfigError
 from laminar.flow import row_order, step_arguments, steps
 from laminar.flow.connectors.sinks import Sink, check_sink
 from laminar.flow.connectors.sources import Source
-from laminar.flow.durations import Duration, micros, positive_micros
 from laminar.flow.operators.aggregates import Aggregate, Aggregates, checked
 from laminar.flow.operators.ranking import Ranking
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.sink import StagedSink
-from laminar.flow.step_arguments import checked_late, checked_name
+from laminar.flow.step_arguments import (
+    Duration,
+    checked_late,
+    checked_name,
+    micros,
+    positive_micros,
+)
 from laminar.flow.steps import WINDOW, WINDOW_END, Condition, FoldFunction, Function, Late, Step
 from laminar.partition.partitioner import column_index, key_names
 

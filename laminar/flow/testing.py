@@ -17,13 +17,13 @@ from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError
 from laminar.flow.connectors.sinks import Sink
 from laminar.flow.connectors.sources import DEAD_LETTER, Batches, Source
-from laminar.flow.durations import Duration, micros
 from laminar.flow.execution_plan import Link, make_plan
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.runtime.source_positions import SavedPositions
 from laminar.flow.runtime.source_reader import SourceReader, Turn, initial_reports
 from laminar.flow.runtime.stage_core import Emitted, StageCore, restore_stages
 from laminar.flow.runtime.stage_states import AnyState, State
+from laminar.flow.step_arguments import Duration, micros
 from laminar.flow.stream import Job
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.state.snapshot import Json

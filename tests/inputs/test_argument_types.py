@@ -16,7 +16,7 @@ import laminar
 from laminar import CsvOptions, flow
 from laminar.batch.request.options import CallOptions, option_group
 from laminar.errors import ConfigError
-from laminar.flow.durations import micros
+from laminar.flow.step_arguments import micros
 from laminar.query.parameter_values import to_scalar
 from laminar.query.script import Session
 

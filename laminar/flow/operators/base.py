@@ -12,8 +12,7 @@ import pyarrow.compute as pc
 
 from laminar.flow.operators.evolution import EvolvingState
 from laminar.flow.operators.grouping import Flags, Ints, plain, where
-from laminar.flow.operators.held_rows import HeldRows
-from laminar.flow.operators.row_buffer import RowBuffer
+from laminar.flow.operators.row_buffer import HeldRows, RowBuffer
 from laminar.flow.operators.times import (
     BEGIN_OF_TIME,
     END_OF_TIME,

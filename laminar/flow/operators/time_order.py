@@ -15,7 +15,7 @@ import pyarrow as pa
 from laminar.errors import ConfigError
 from laminar.flow.operators.base import Batches, Operator, States
 from laminar.flow.operators.grouping import integers, joined, where, with_column
-from laminar.flow.operators.held_rows import HeldRows
+from laminar.flow.operators.row_buffer import HeldRows
 from laminar.flow.operators.times import BEGIN_OF_TIME, are_finite, has_times, times_of, timestamps
 
 HELD: Final = "held-log"

@@ -10,8 +10,7 @@ import numpy as np
 from laminar.flow.execution_plan import Stage
 from laminar.flow.operators.evolution import EvolvingState
 from laminar.flow.operators.grouping import integers, plain
-from laminar.flow.operators.held_rows import HeldRows
-from laminar.flow.operators.row_buffer import RowBuffer
+from laminar.flow.operators.row_buffer import HeldRows, RowBuffer
 from laminar.partition.gather import gather_rows
 
 State: TypeAlias = EvolvingState | RowBuffer
