@@ -12,13 +12,7 @@ from typing import Any, Final
 
 from laminar.flow.connectors.commit_order import in_commit_order, unordered
 from laminar.flow.connectors.known_paths import known_name
-from laminar.flow.connectors.piece_reader import (
-    LANES,
-    check_columns,
-    inspect_whole,
-    notes_of,
-    recorded,
-)
+from laminar.flow.connectors.piece_reader import LANES, inspect_whole, notes_of, recorded
 from laminar.flow.connectors.source_context import FIRST_RUN, Outputs
 from laminar.flow.connectors.time_index import HELD_BYTES_MAX, earliest_of_pieces
 from laminar.io.input_options import InputOptions
@@ -32,6 +26,7 @@ from laminar.io.read.parquet.siblings import Siblings
 from laminar.io.read.plan import runs_of
 from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import Kinds, SourceFile
+from laminar.io.schema import check_columns
 from laminar.state.snapshot import Json
 from laminar.storage.cloud.request_threads import all_results
 from laminar.support.redaction import without_secrets
@@ -47,7 +42,7 @@ def plan_files(
 ) -> tuple[dict[str, Any], Json]:
     """Return the planned fields of ``Files``, and the facts that a resumed job compares."""
     kinds = Kinds(options.format)
-    first, rules, outputs = FIRST_RUN.get()
+    first, rules, outputs, _ = FIRST_RUN.get()
     time_columns = outputs.time_columns
     outputs = outputs if rules.since_0_4 else Outputs()
     table, texts = outputs.table, outputs.texts
@@ -62,7 +57,7 @@ def plan_files(
     inspect = partial(inspect_whole, options, stored=table, siblings=Siblings())
     facts = inspect_all(sources, inspect, options.bad_rows)
     facts = unify(facts, table, options.folder_types, columns or (), texts=texts)
-    check_columns(columns, facts[0].schema, facts[0].source.name)
+    check_columns(facts[0].schema, columns or (), facts[0].source.name)
     if rules.since_0_8:
         outputs.check_unordered(without_secrets(inputs[0]), doubtful_columns(facts))
     schema, notes = reconcile(facts, options.select, memory_limit_bytes=STREAM_LIMIT_BYTES)
@@ -84,7 +79,7 @@ def plan_files(
 
 def _ordered(inputs: Sequence[str], files: list[SourceFile]) -> tuple[list[SourceFile], bool]:
     """The files in the order of the job's first run, and whether commits have changed it."""
-    first, _, outputs = FIRST_RUN.get()
+    first, _, outputs, _ = FIRST_RUN.get()
     follows_commits = outputs.has_one_reader
     if first is not None:  # a user's source may have nested the facts in its own
         follows_commits = COMMIT_ORDER_KEY in json.dumps(first)

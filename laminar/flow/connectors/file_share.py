@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from laminar.flow.connectors.piece_reader import PieceReader
 from laminar.flow.connectors.source_context import READING
 from laminar.flow.connectors.sources import EventTimes, FolderItem, Item
 from laminar.flow.connectors.time_index import HELD_BYTES_MAX, TimeIndex
 from laminar.flow.operators.times import BEGIN_OF_TIME
 from laminar.io.read.plan import Split
+from laminar.io.read.readers import Reader
 from laminar.state.snapshot import Json
 
 
@@ -32,7 +32,7 @@ class FileShare:
 
     def __init__(
         self,
-        reader: PieceReader,
+        reader: Reader,
         pieces: Sequence[Sequence[Split]],
         lanes: int,
         positions: Mapping[str, Json],
@@ -59,10 +59,11 @@ class FileShare:
                     yield FolderItem.of(item, index.after({"piece": piece.number, "rows": done}))
 
     def _batches(self, piece: _Unread) -> Iterator[tuple[int, pa.RecordBatch]]:
-        done = piece.done
-        for batch in self._reader.read(self._pieces[piece.number], done):
-            done += batch.num_rows
-            yield done, batch
+        done = 0
+        for batch in self._reader.batches(*self._pieces[piece.number]):
+            start, done = done, done + batch.num_rows
+            if done > max(start, piece.done):
+                yield done, batch.slice(max(0, piece.done - start))
 
     def _index(
         self, earliest: Sequence[int | None], times: EventTimes

@@ -60,9 +60,9 @@ class Files(FixedSource):
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
         """See :class:`.Source`. A position is a piece and a row offset in it."""
         from laminar.flow.connectors.file_share import FileShare
-        from laminar.flow.connectors.piece_reader import PieceReader
+        from laminar.flow.connectors.piece_reader import reader_of
 
-        reader = PieceReader(self.schema, self.columns, self.row_bytes, self.options)
+        reader = reader_of(self.schema, self.columns, self.row_bytes, self.options)
         share = FileShare(reader, self.pieces, len(self.splits()), positions)
         return share.items(self.earliest)
 

@@ -19,7 +19,7 @@ import secrets
 import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -386,12 +386,7 @@ class OutputCheck:
 
     def _remember(self, commit: CommitId) -> None:
         """Record a commit of the output that the job continues after, but has no receipt for."""
-
-        def write() -> None:
-            with suppress(AlreadyExistsError):
-                self.run.store.create(self.marker("known", commit), b"")
-
-        self.run.writes.append(write)
+        self.run.writes.append(partial(self.run.store.create, self.marker("known", commit), b""))
 
     def receipts(self) -> list[Receipt]:
         """The sink's receipts in the last checkpoint."""

@@ -1,21 +1,20 @@
-"""What ``flow.files`` and ``flow.folder`` share: how they inspect files, and read from any row."""
+"""What ``flow.files`` and ``flow.folder`` share: how they inspect and read files."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
 
-from laminar.errors import InputError
 from laminar.flow.connectors.source_context import RULES_KEY
 from laminar.io.dialects.spark import with_calendar
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.memory_budget import STREAM_LIMIT_BYTES, divide
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.footers import inspect
-from laminar.io.read.plan import Rules, Split
+from laminar.io.read.plan import Rules
 from laminar.io.read.readers import Reader
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_hints import hints
@@ -27,26 +26,12 @@ LANES: Final = 64
 BUDGET: Final = divide(STREAM_LIMIT_BYTES, 1)
 
 
-class PieceReader:
-    """Reads pieces of files of one schema, from any row on."""
-
-    def __init__(
-        self,
-        schema: pa.Schema,
-        columns: Sequence[str] | None,
-        row_bytes: float,
-        options: InputOptions,
-    ) -> None:
-        schema = with_calendar(schema, julian=False)  # operators know no other calendar
-        self._reader = Reader(schema, schema, row_bytes, BUDGET, columns=columns, options=options)
-
-    def read(self, pieces: Sequence[Split], skip: int) -> Iterator[pa.RecordBatch]:
-        """The rows of a piece, or of a run of small ones, after the first ``skip``."""
-        for batch in self._reader.batches(*pieces):
-            rest = batch.slice(min(skip, batch.num_rows))
-            skip -= batch.num_rows - rest.num_rows
-            if rest.num_rows:
-                yield rest
+def reader_of(
+    schema: pa.Schema, columns: Sequence[str] | None, row_bytes: float, options: InputOptions
+) -> Reader:
+    """The reader for the files of one schema."""
+    schema = with_calendar(schema, julian=False)  # operators know no other calendar
+    return Reader(schema, schema, row_bytes, BUDGET, columns=columns, options=options)
 
 
 def inspect_whole(options: InputOptions, file: SourceFile, **more: Any) -> FileFacts:
@@ -77,11 +62,3 @@ def recorded(options: InputOptions, rules: Rules) -> dict[str, Json]:
     if rules.since_0_3:
         changed[RULES_KEY] = rules.value
     return {name: value for name, value in changed.items() if value not in (False, {})}
-
-
-def check_columns(columns: Sequence[str] | None, schema: pa.Schema, name: str) -> None:
-    """Raise :class:`~laminar.errors.InputError` unless all ``columns`` are in ``schema``."""
-    missing = [column for column in columns or () if column not in schema.names]
-    if missing:
-        known = ", ".join(schema.names)
-        raise InputError(f"{name} has no column {missing[0]!r}; it has: {known}")

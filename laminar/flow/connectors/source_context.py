@@ -73,13 +73,11 @@ class FirstRun(NamedTuple):
     facts: Json = None
     rules: Rules = Rules.CURRENT
     outputs: Outputs = Outputs()
+    available_now: bool = False
+    """Whether this run is scheduled: the planned source must end with what it has now."""
 
 
 FIRST_RUN: Final[ContextVar[FirstRun]] = ContextVar("first_run", default=FirstRun())  # noqa: B039
-
-
-AVAILABLE_NOW: Final[ContextVar[bool]] = ContextVar("available_now", default=False)
-"""Set while a scheduled run is planned: the planned source must end with what it has now."""
 
 
 @contextmanager
@@ -100,12 +98,10 @@ def as_first_run(
     if facts is not None:
         recorded = [release for release in Rules if f'"{RULES_KEY}": {release.value}' in text]
     rules = Rules.RELEASE_0_1 if legacy else max(recorded, default=Rules.RELEASE_0_2)
-    token = FIRST_RUN.set(FirstRun(facts, rules, outputs))
-    run_token = AVAILABLE_NOW.set(available_now)
+    token = FIRST_RUN.set(FirstRun(facts, rules, outputs, available_now))
     try:
         yield
     finally:
-        AVAILABLE_NOW.reset(run_token)
         FIRST_RUN.reset(token)
 
 

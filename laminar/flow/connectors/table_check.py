@@ -15,9 +15,11 @@ from laminar.flow.connectors.output_check import (
     OutputCheck,
     Receipt,
     Registration,
+    SharedOutput,
 )
 from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.io.commit.tables import Table, table_errors
+from laminar.io.location import display_name, location
 from laminar.io.read.tables.delta_transactions import transaction_versions
 from laminar.io.write.segments import SegmentStore
 from laminar.io.write.staged_folder import StagedFolder
@@ -41,19 +43,36 @@ def table_version(commit: CommitId) -> int:
     return commit.epoch << _NUMBER_BITS | commit.number
 
 
-def registrations_in(table: StagedFolder) -> list[Registration]:
-    """The registrations in a table's folder."""
-    return Registration.among(table.names(REGISTRATIONS))
+class TableOutput(SharedOutput):
+    """A Delta or Iceberg table whose files are in the folder ``path``."""
+
+    def __init__(self, table: Table, path: str) -> None:
+        self._table, self._path, self._files = table, path, StagedFolder(path)
+
+    def __str__(self) -> str:
+        return display_name(location(self._path))
+
+    def has_rows(self) -> bool:
+        """See :class:`.SharedOutput`."""
+        return bool(self._call(self._table.live_files))
+
+    def registrations(self) -> list[Registration]:
+        """See :class:`.SharedOutput`."""
+        return Registration.among(self._files.names(REGISTRATIONS))
+
+    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
+        """See :class:`.SharedOutput`."""
+        with table_errors(self._table.writing):
+            self._files.replace(f"{REGISTRATIONS}/{added}", b"")
+            self._files.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
+
+    def _call(self, read: Callable[[], T]) -> T:
+        with table_errors(self._table.writing):
+            return with_retries(self._path, read)
 
 
-def register_in(table: StagedFolder, added: Registration, removed: Sequence[Registration]) -> None:
-    """Change the registrations in a table's folder."""
-    table.replace(f"{REGISTRATIONS}/{added}", b"")
-    table.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)
-
-
-class TableCheck:
-    """A :class:`.SharedOutput`. ``store_of`` opens the staging folder of an identity."""
+class TableCheck(TableOutput):
+    """The table of an appending sink. ``store_of`` opens the staging folder of an identity."""
 
     def __init__(
         self,
@@ -62,12 +81,9 @@ class TableCheck:
         store_of: Callable[[str], SegmentStore],
         check: OutputCheck,
     ) -> None:
-        self._sink, self._table, self._store_of, self._check = sink, table, store_of, check
-        self._files = StagedFolder(sink.path)
+        super().__init__(table, sink.path)
+        self._sink, self._store_of, self._check = sink, store_of, check
         self._marks = cache(lambda identity: read_marks(store_of(identity)))
-
-    def __str__(self) -> str:
-        return str(self._sink)
 
     def run(self) -> None:
         """Raises :class:`~laminar.errors.OutputError` if the table is ahead or behind."""
@@ -91,19 +107,6 @@ class TableCheck:
         # Earlier releases deleted marks, and so may the removal of orphan files.
         return LastCommit(self._last_recorded(identity))
 
-    def has_rows(self) -> bool:
-        """See :class:`.SharedOutput`."""
-        return bool(self._call(self._table.live_files))
-
-    def registrations(self) -> list[Registration]:
-        """See :class:`.SharedOutput`."""
-        return registrations_in(self._files)
-
-    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
-        """See :class:`.SharedOutput`."""
-        with self._sink.errors():
-            register_in(self._files, added, removed)
-
     def _has_all_parts(self, expected: Receipt) -> bool:
         slots, known = expected.writers, {}
         if self._sink.kind == "delta" and len(slots) > 1:
@@ -122,7 +125,3 @@ class TableCheck:
     def _recorded(self, slot: str) -> CommitId:
         version = self._call(partial(self._table.committed_version, slot))
         return CommitId(*divmod(version, 1 << _NUMBER_BITS))
-
-    def _call(self, read: Callable[[], T]) -> T:
-        with table_errors(self._sink.writing):
-            return with_retries(self._sink.path, read)

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from threading import Lock
+from typing import Any
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 
 from laminar.config.arguments import checks_arguments
 from laminar.config.places import writable_place
@@ -31,8 +33,8 @@ from laminar.flow.connectors.parquet_sink import (
 from laminar.flow.connectors.prepared_files import Prepared, epoch_of
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink
-from laminar.flow.connectors.table_changes import in_types, rows_of
 from laminar.flow.connectors.table_check import TableCheck, slot_name, table_version
+from laminar.io import hive
 from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.commit.tables import (
     COMMIT_ATTEMPTS_MAX,
@@ -42,7 +44,12 @@ from laminar.io.commit.tables import (
     load_table,
     table_errors,
 )
+from laminar.io.conversion.cast import cast
+from laminar.io.conversion.exact import is_parsed, may_fit, text_as
+from laminar.io.memory_budget import BATCH_BYTES_MAX
+from laminar.io.nested import is_text, storage
 from laminar.io.output_options import OutputOptions
+from laminar.io.read.parquet.batch_sizes import file_batches
 from laminar.io.schema import without
 from laminar.io.target import File, Target
 from laminar.io.write.segments import RollingPolicy, Segment, SegmentStore
@@ -165,13 +172,13 @@ class TableSink(ParquetFolder):
         for file in files:
             place = f"{self}/{file.name}"
             with store.files.open(file.name) as raw:
-                for batch in rows_of(raw, file.name, with_folders=self.kind == "delta"):
+                for batch in _rows_of(raw, file.name, with_folders=self.kind == "delta"):
                     for lost in without(batch.schema, columns.names).names:
                         self._warn_once(
                             [f"the table has lost column {lost!r}; its last values stay in {place}"]
                         )
                     try:
-                        rewrite.write(in_types(batch, columns, derived))
+                        rewrite.write(_in_types(batch, columns, derived))
                     except (OutputError, pa.ArrowException) as error:
                         raise OutputError(
                             f"{place} has rows of the last checkpoint that no longer fit the table "
@@ -187,6 +194,37 @@ class TableSink(ParquetFolder):
 
 def _files(segments: Sequence[Segment]) -> list[File]:
     return [File(published_name(file), 0, file.rows, file.size_bytes, "") for file in segments]
+
+
+def _rows_of(raw: Any, name: str, *, with_folders: bool) -> Iterator[pa.RecordBatch]:
+    """The rows of an open file, with the columns of the partition folders in its ``name``."""
+    file = pq.ParquetFile(raw)
+    kinds = hive.recorded_types(file.schema_arrow)
+    folders = hive.keys_of(name) if with_folders else ()
+    for batch in file_batches(raw, file, None, BATCH_BYTES_MAX):
+        columns = dict(zip(batch.schema.names, batch.columns, strict=True))
+        for key, value in folders:
+            columns[key] = hive.column(value, kinds.get(key, pa.string()), len(batch))
+        yield pa.record_batch(columns)
+
+
+def _in_types(batch: pa.RecordBatch, table: pa.Schema, derived: Collection[str]) -> pa.RecordBatch:
+    """The columns that ``table`` has, as its types. Raises ``pyarrow.ArrowException``."""
+    names = [name for name in batch.schema.names if name in table.names and name not in derived]
+    columns = {name: _converted(batch[name], table.field(name).type) for name in names}
+    return pa.record_batch(columns)
+
+
+def _converted(column: Any, kind: Any) -> Any:
+    if pa.types.is_nested(storage(kind)):
+        return column  # the sink matches its fields by name
+    if is_text(storage(column.type)) and is_parsed(kind):
+        return text_as(column.cast(pa.string()), kind)
+    converted = cast(column, kind)
+    is_exact = is_text(kind) or pa.types.is_null(column.type) or may_fit(column.type, kind)
+    if not (is_exact or column.type == kind or cast(converted, column.type).equals(column)):
+        raise pa.ArrowInvalid(f"{column.type} values would change as {kind}")
+    return converted
 
 
 def appending_delta(

@@ -93,9 +93,9 @@ class Cluster:
             {**self._settings(defaults), "enable.partition.eof": True, **(required or {})}
         )
 
-    def producer(self, required: Mapping[str, Any] | None = None) -> Any:
+    def producer(self, required: Mapping[str, Any]) -> Any:
         """A producer."""
-        return Producer({**self._settings({"retry.backoff.ms": 20}), **(required or {})})
+        return Producer({**self._settings({"retry.backoff.ms": 20}), **required})
 
     def _settings(self, defaults: Mapping[str, Any]) -> dict[str, Any]:
         common = {"bootstrap.servers": self.servers, "log_level": 3 if self.verbose else 2}

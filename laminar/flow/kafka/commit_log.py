@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import closing
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -14,9 +13,10 @@ from confluent_kafka.admin import ConfigResource, NewTopic  # type: ignore[attr-
 
 from laminar.errors import OutputError
 from laminar.flow.kafka.clients import REQUEST_TIMEOUT_S, Cluster, Outage, is_transient
-from laminar.flow.kafka.pending import FORMAT
 from laminar.support.format_versions import check_version
 
+FORMAT: Final = 2
+"""Of commit records and prepared transactions. In version 1, the latter named a waiting file."""
 TOPIC_CONFIG: Final = {
     "cleanup.policy": "compact",
     # The active segment is never compacted, and transaction markers stay as long as tombstones.
@@ -94,18 +94,18 @@ def last_commit(cluster: Cluster, topic: str, transactional_id: str) -> CommitRe
 
 def latest_values(cluster: Cluster, topic: str) -> dict[str, bytes]:
     """The last value of each key, even if its transaction is open or was aborted."""
-    outage = Outage(f"the commit topic {topic!r}", REQUEST_TIMEOUT_S, OutputError)
-    return cluster.with_retries(partial(_latest_values, cluster, topic), outage)
-
-
-def _latest_values(cluster: Cluster, topic: str) -> dict[str, bytes]:
     settings = {"isolation.level": "read_uncommitted", **_SCAN_SETTINGS}
-    with closing(cluster.consumer(settings)) as consumer:
-        low, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), REQUEST_TIMEOUT_S)
-        if end == low:
-            return {}
-        consumer.assign([TopicPartition(topic, 0, low)])
-        values = dict(_records(consumer, end))
+
+    def scan() -> dict[bytes | None, bytes | None]:
+        with closing(cluster.consumer(settings)) as consumer:
+            low, end = consumer.get_watermark_offsets(TopicPartition(topic, 0), REQUEST_TIMEOUT_S)
+            if end == low:
+                return {}
+            consumer.assign([TopicPartition(topic, 0, low)])
+            return dict(_records(consumer, end))
+
+    outage = Outage(f"the commit topic {topic!r}", REQUEST_TIMEOUT_S, OutputError)
+    values = cluster.with_retries(scan, outage)
     return {key.decode(errors="replace"): value for key, value in values.items() if key and value}
 
 

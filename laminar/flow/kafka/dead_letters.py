@@ -1,4 +1,4 @@
-"""Dead letters: their columns, their log, and the smaller forms that a topic accepts.
+"""Dead letters: their columns, and the smaller forms that a topic accepts.
 
 Invariant: every form of a dead letter names the topic, partition and offset of its message, or
 contains that message.
@@ -7,8 +7,6 @@ contains that message.
 from __future__ import annotations
 
 import json
-import logging
-import math
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -16,11 +14,8 @@ from typing import Any, Final
 import pyarrow as pa
 from confluent_kafka import Message
 
-_log = logging.getLogger(__name__)
-
 REASON_CHARS_MAX: Final = 500
 SHORT_REASON_CHARS_MAX: Final = 60
-WARNING_INTERVAL_S: Final = 30.0
 
 
 def _headers(value: pa.DataType) -> Any:
@@ -47,20 +42,6 @@ def shorten(reason: str, chars_max: int = REASON_CHARS_MAX) -> str:
     """Printable text without its middle, where a parser's error quotes the value."""
     text, half = reason.encode(errors="backslashreplace").decode(), chars_max // 2 - 2
     return text if len(text) <= chars_max else f"{text[:half]}...{text[-half:]}"
-
-
-class DeadLetterLog:
-    """Warns about the first dead letter, and then at most once per interval."""
-
-    def __init__(self) -> None:
-        self._count, self._warn_at = 0, -math.inf
-
-    def add(self, count: int, example: str, now: float) -> None:
-        """Count dead letters, of which ``example`` describes the first."""
-        self._count += count
-        if now >= self._warn_at:
-            self._warn_at = now + WARNING_INTERVAL_S
-            _log.warning("%s. Dead letters of this reader so far: %d", example, self._count)
 
 
 def with_keys(letters: pa.RecordBatch) -> pa.RecordBatch:

@@ -5,6 +5,8 @@ Invariant: each message is one row of the batch, decodable or not, so that rows 
 
 from __future__ import annotations
 
+import logging
+import math
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
@@ -16,10 +18,13 @@ from confluent_kafka import Message
 from laminar.arrow.unifying import concat
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sources import DEAD_LETTER
-from laminar.flow.kafka.dead_letters import DEAD_LETTERS, FIELDS, DeadLetterLog, shorten
+from laminar.flow.kafka.clients import WARNING_INTERVAL_S
+from laminar.flow.kafka.dead_letters import DEAD_LETTERS, FIELDS, shorten
 from laminar.flow.kafka.formats.interface import Decoder, Format, required
 from laminar.io.conversion.arrays import with_nulls
 from laminar.partition.gather import gather_rows
+
+_log = logging.getLogger(__name__)
 
 _RAW: Final = ("key", "value", "timestamp")
 _LETTER: Final = pa.struct(DEAD_LETTERS)
@@ -42,7 +47,8 @@ class MessageDecoder:
         self._decoded = pa.schema([]) if form is None else required(form.schema)
         raw = () if form else _RAW
         self._fields = list(dict.fromkeys([*raw, *metadata]))
-        self._dead_letters, self._log = dead_letters, DeadLetterLog()
+        self._dead_letters = dead_letters
+        self._letter_count, self._warn_at = 0, -math.inf
         self._tombstone_column = _SKIPPED if skip_tombstones else deleted
         for name in metadata:
             if name not in FIELDS:
@@ -78,9 +84,11 @@ class MessageDecoder:
             columns.append(pa.array(~has_value))
         if self._dead_letters:
             columns.append(_letters(messages, errors))
-        if errors:
-            first = min(errors)
-            self._log.add(len(errors), _describe(messages[first], errors[first]), time.monotonic())
+        self._letter_count += len(errors)
+        if errors and (now := time.monotonic()) >= self._warn_at:
+            self._warn_at, first = now + WARNING_INTERVAL_S, min(errors)
+            example = _describe(messages[first], errors[first])
+            _log.warning("%s. Dead letters of this reader so far: %d", example, self._letter_count)
         return pa.RecordBatch.from_arrays(columns, schema=self._schema)
 
     def without_skipped(self, rows: pa.RecordBatch) -> pa.RecordBatch:

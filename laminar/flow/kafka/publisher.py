@@ -1,4 +1,7 @@
-"""Publishes pending messages exactly once.
+"""Stores messages until their checkpoint is decided, and then publishes them exactly once.
+
+No librdkafka client can resume the open transaction of a process that died, so nothing is sent to
+Kafka earlier.
 
 Invariant: a part and its commit record are one Kafka transaction. A producer first fences its
 predecessors and then reads their last record, so that record is current for as long as the
@@ -8,7 +11,7 @@ producer can commit. A part is deleted from the store only after its commit.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from typing import Any, Final
 
@@ -24,9 +27,12 @@ from laminar.flow.kafka.clients import (
     Outage,
     is_transient,
 )
-from laminar.flow.kafka.commit_log import CommitRecord, last_commit
-from laminar.flow.kafka.pending import Prepared
+from laminar.flow.kafka.commit_log import FORMAT, CommitRecord, last_commit
+from laminar.flow.kafka.encoding import MessageEncoder
+from laminar.flow.staging.stored_parts import PartWriter
+from laminar.state.snapshot import Json
 from laminar.storage.store import Store, verify
+from laminar.support.format_versions import check_version
 
 _log = logging.getLogger(__name__)
 
@@ -39,6 +45,52 @@ ACCEPTED: Final = ".accepted"
 """After the name of a part, this names the file that allows a job to continue without it."""
 _SCATTERING: Final = "consistent_random"
 _MURMUR2_OF_EMPTY_KEY: Final = 275_646_681
+
+
+class Prepared(msgspec.Struct, frozen=True):
+    """One worker's output for one checkpoint. Each part becomes one Kafka transaction."""
+
+    name: str
+    writer: str
+    """The suffix of the transactional id."""
+    sequence: tuple[int, int]
+    """The epoch, and a counter within it."""
+    checksums: tuple[int, ...] = ()
+    """One for each part."""
+    version: int = FORMAT
+
+    @classmethod
+    def of(cls, saved: Json) -> Prepared:
+        """Parse what :meth:`PendingMessages.prepare` returned."""
+        check_version("Kafka sink", "the checkpoint", saved["version"], FORMAT)
+        return msgspec.convert(saved, cls)
+
+    def object_name(self, part: int) -> str:
+        """The name of a part in the store, after the sink's prefix."""
+        return f"{self.name}+{part}.arrow"
+
+    def object_names(self) -> Iterator[str]:
+        """The names of all parts."""
+        return map(self.object_name, range(len(self.checksums)))
+
+
+class PendingMessages:
+    """The sink's :class:`.Transaction`: stores messages as Arrow IPC streams."""
+
+    def __init__(self, store: Store, prefix: str, empty: Prepared, encoder: MessageEncoder) -> None:
+        self._empty, self._encoder = empty, encoder
+        self._parts = PartWriter(store, lambda part: prefix + empty.object_name(part))
+
+    def write(self, batch: pa.RecordBatch) -> None:
+        """See :class:`.Transaction`."""
+        if batch.num_rows:
+            self._parts.write(self._encoder.messages(batch))
+
+    def prepare(self) -> Json:
+        """See :class:`.Transaction`."""
+        checksums = tuple(part.checksum for part in self._parts.finish())
+        prepared = msgspec.structs.replace(self._empty, checksums=checksums)
+        return msgspec.to_builtins(prepared) if checksums else None
 
 
 class Publisher:

@@ -19,16 +19,18 @@ from confluent_kafka import KafkaError, KafkaException
 
 from laminar.config.arguments import checks_arguments
 from laminar.config.places import writable_place
-from laminar.errors import AlreadyExistsError, ConfigError, OutputError
+from laminar.errors import AlreadyExistsError, ConfigError, NotFoundError, OutputError
 from laminar.flow.connectors.output_check import (
     NO_COMMIT,
     OUTPUT_CHECK,
     CommitId,
+    JobCheck,
     OutputCheck,
     Receipt,
 )
 from laminar.flow.connectors.sink_context import SinkContext
 from laminar.flow.connectors.sinks import Sink, Transaction
+from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
     Cluster,
@@ -41,9 +43,7 @@ from laminar.flow.kafka.clients import (
 from laminar.flow.kafka.commit_log import ensure_commit_topic, topic_config
 from laminar.flow.kafka.encoding import FRAMING_BYTES, MessageEncoder, TopicLimits
 from laminar.flow.kafka.formats.interface import Format
-from laminar.flow.kafka.partitioner import PARTITIONERS, partitioner_of
-from laminar.flow.kafka.pending import PendingMessages, Prepared
-from laminar.flow.kafka.publisher import ACCEPTED, Publisher
+from laminar.flow.kafka.publisher import ACCEPTED, PendingMessages, Prepared, Publisher
 from laminar.flow.kafka.sink_migration import MigrationPublisher
 from laminar.flow.kafka.topic_check import TopicCheck
 from laminar.state.snapshot import Json
@@ -57,6 +57,8 @@ P = TypeVar("P", bound=Publisher)
 _log = logging.getLogger(__name__)
 
 CREATION_TIMEOUT_S: Final = 5.0
+PARTITIONERS: Final = {"crc32": "consistent_random", "murmur2": "murmur2_random"}
+"""librdkafka's names."""
 
 
 @redacted_repr
@@ -92,7 +94,7 @@ class TopicSink:
                 raise OutputError(f"cannot write to {self.waiting}: {error.strerror}") from error
         check, given = OUTPUT_CHECK.get(), self.settings.get("partitioner")
         run = None if check is None else check.run
-        partitioner = partitioner_of(self.topic, given, run, resuming=resuming)
+        partitioner = _partitioner(self.topic, given, run, resuming=resuming)
         with self._cluster.failing_as(OutputError):
             admin = replace(self._cluster, verbose=True).admin(auto_create=True)
             replicas = self._replicas(admin)
@@ -255,6 +257,43 @@ class TopicSink:
     @cached_property
     def _attached(self) -> dict[str, TopicSink]:
         return {}
+
+
+def _partitioner(topic: str, given: str | None, run: JobCheck | None, *, resuming: bool) -> str:
+    """Librdkafka's name of the partitioner, which ``run`` records in the job's store.
+
+    A job never changes how it places keys in a topic. The new value of a key would be in another
+    partition than the old one, where neither compaction nor consumers would order them.
+    """
+    if run is None:
+        return given or PARTITIONERS["murmur2"]
+    name = f"{run.job}/sinks/partitioner-{hashlib.sha256(topic.encode()).hexdigest()[:16]}"
+    stored = None
+    if run.history.checkpoint is not None:
+        with suppress(NotFoundError):
+            stored = run.store.read(name).to_pybytes().decode()
+    if stored is None:
+        chosen = given or _migrated_default(is_from_0_7=resuming and run.is_from_0_7)
+        run.writes.append(partial(_record_partitioner, run.store, name, chosen))
+        return chosen
+    if given not in (None, stored):
+        spelled = next((key for key, value in PARTITIONERS.items() if value == stored), stored)
+        raise ConfigError(
+            f"the job {run.job!r} places the keys of topic {topic!r} with the partitioner "
+            f"{spelled!r}, and another one would move them: omit partitioner, or {START_OVER}"
+        )
+    return stored
+
+
+def _migrated_default(*, is_from_0_7: bool) -> str:
+    """Releases up to 0.7.0 recorded no partitioner, and used librdkafka's default."""
+    return PARTITIONERS["crc32" if is_from_0_7 else "murmur2"]
+
+
+def _record_partitioner(store: Store, name: str, partitioner: str) -> None:
+    store.delete(name)  # of a run that ended before any checkpoint
+    with suppress(AlreadyExistsError):  # by an overlapping run
+        store.create(name, partitioner.encode())
 
 
 @checks_arguments(format="pass kafka.json(...) or kafka.avro(...)")

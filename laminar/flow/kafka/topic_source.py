@@ -19,7 +19,7 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, KafkaException, TopicP
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, InputError
 from laminar.flow.connectors.sinks import Sink
-from laminar.flow.connectors.source_context import AVAILABLE_NOW, SourceContext
+from laminar.flow.connectors.source_context import FIRST_RUN, SourceContext
 from laminar.flow.connectors.sources import START_OVER, Item, Source
 from laminar.flow.kafka.clients import (
     REQUEST_TIMEOUT_S,
@@ -65,7 +65,7 @@ class Topic(Subscription):
             # Behind a user's delegating source the facts must stay equal to those of version 1.
             facts = [self.topic, len(ends)]
         planned = replace(self, ends=ends, starts=starts, topic_ids=ids)
-        if AVAILABLE_NOW.get():
+        if FIRST_RUN.get().available_now:
             planned = replace(planned, endless=False, available_now=True)
         return planned, facts
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
@@ -13,14 +14,15 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from laminar.arrow.unifying import concat
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, OutputError
-from laminar.flow.connectors.output_check import OUTPUT_CHECK, Registration
+from laminar.flow.connectors.output_check import OUTPUT_CHECK
 from laminar.flow.connectors.parquet_sink import Codec
 from laminar.flow.connectors.sinks import Sink
-from laminar.flow.connectors.table_check import register_in, registrations_in
+from laminar.flow.connectors.table_check import TableOutput
 from laminar.flow.connectors.table_sink import appending_delta
-from laminar.flow.operators.grouping import where
+from laminar.flow.operators.grouping import group, where, with_column
 from laminar.flow.staging.changes import (
     ChangeColumns,
     check_typed,
@@ -28,7 +30,6 @@ from laminar.flow.staging.changes import (
     is_version,
     stored_columns,
 )
-from laminar.flow.staging.partial_changes import combined
 from laminar.flow.staging.rejections import RowError, converting, rejected_folder, write_rows
 from laminar.flow.staging.sink import Commit, StagedSink
 from laminar.flow.staging.target_check import RecordingTable
@@ -46,12 +47,11 @@ from laminar.io.hive import check_folders
 from laminar.io.location import display_name, location
 from laminar.io.nested import is_text, leaf_arrays, leaves
 from laminar.io.output_options import OutputOptions
-from laminar.io.schema import check_columns
+from laminar.io.schema import arranged, check_columns, conform
 from laminar.io.target import Target
 from laminar.io.write.derived import derive, with_derived
 from laminar.io.write.parquet_writer import check_length
 from laminar.io.write.segments import check_folder_name
-from laminar.io.write.staged_folder import StagedFolder
 from laminar.storage.cloud.retries import with_retries
 from laminar.support.paths import is_uri
 from laminar.support.redaction import redacted_repr
@@ -82,7 +82,7 @@ class KeyedDeltaSink(StagedSink):
             if cast("DeltaTable", table).is_append_only:
                 raise OutputError(f"{self} is append-only: omit key, or unset delta.appendOnly")
             self._check_partitions(table)
-            _DeltaRecords(self, table).check(is_remote=is_uri(self.path))
+            _DeltaRecords(table, self.path).check(is_remote=is_uri(self.path))
         return replace(self, writing=table.writing)
 
     def accept(self, schema: pa.Schema, earlier: Sequence[pa.Schema]) -> None:
@@ -114,7 +114,7 @@ class KeyedDeltaSink(StagedSink):
                 return 0
             converted, written = self._converted_chunks(commit, table)
             changes = self.changes
-            rows, markers = combined(converted, changes)
+            rows, markers = _combined(converted, changes)
             merge = Merge(
                 rows, changes.key, changes.version, changes.deleted, self.compression, markers
             )
@@ -194,6 +194,47 @@ class KeyedDeltaSink(StagedSink):
         return pa.record_batch(arrays)
 
 
+def _combined(
+    batches: list[pa.RecordBatch], changes: ChangeColumns
+) -> tuple[pa.RecordBatch, dict[str, str]]:
+    """The last change of each key, and an added column for each one that some ``batches`` lack.
+
+    A column gets its value from the last change of the key that has it, or else keeps the stored
+    one. Each batch has a key at most once. The added column has the version of the change that gave
+    the value, or true without versions, and is null if no change gave one. The list is emptied, so
+    that its rows are not in memory twice.
+    """
+    if len(batches) <= 1:
+        return batches.pop() if batches else pa.record_batch({}), {}
+    schema = pa.unify_schemas([rows.schema for rows in batches])
+    whole = concat([conform(arranged(rows, schema), schema) for rows in batches])
+    sizes, columns = list(map(len, batches)), [set(rows.schema.names) for rows in batches]
+    batches.clear()
+    latest, markers = changes.latest(whole), {}
+    for name in schema.names:
+        has_column = [name in names for names in columns]
+        if all(has_column):
+            continue
+        gives_value = np.repeat(has_column, sizes) & ~changes.deletions(whole)
+        sources = where(whole, gives_value)
+        sources = changes.latest(sources) if len(sources) else sources
+        positions = _positions(latest, sources, changes.key)
+        marks = sources[changes.version] if changes.version else pa.repeat(True, len(sources))
+        markers[name] = f"laminar_{secrets.token_hex(8)}"
+        latest = with_column(latest, name, sources[name].take(positions))
+        latest = latest.append_column(markers[name], marks.take(positions))
+    return latest, markers
+
+
+def _positions(rows: pa.RecordBatch, others: pa.RecordBatch, key: Sequence[str]) -> pa.Int64Array:
+    """For each row, the position of its key among ``others``, or null."""
+    ids = group(concat([rows.select(list(key)), others.select(list(key))]), key).ids
+    by_id = np.full(len(ids), -1)
+    by_id[ids[len(rows) :]] = np.arange(len(others))
+    found = by_id[ids[: len(rows)]]
+    return pa.array(found, pa.int64(), mask=found < 0)
+
+
 def _in_type(values: Any, kind: pa.DataType) -> Any:
     if pa.types.is_integer(values.type) and pa.types.is_floating(kind):
         return convert(values, kind)  # a cast refuses all large integers, even those that fit
@@ -207,27 +248,10 @@ def _check_partition_values(name: str, values: Any) -> None:
         check_folder_name(f"{quote(name)}={quote(text, safe='')}")
 
 
-class _DeltaRecords(RecordingTable):
-    def __init__(self, sink: KeyedDeltaSink, table: Table) -> None:
-        self._sink, self._table, self._files = sink, table, StagedFolder(sink.path)
-
-    def __str__(self) -> str:
-        return str(self._sink)
-
+class _DeltaRecords(TableOutput, RecordingTable):
     def recorded(self, writer: str) -> int:
         # The table was opened before the store was read, and an overlapping run may have committed.
-        table = load_table(self._sink.writing)
-        return with_retries(self._sink.path, partial(table.committed_version, writer))
-
-    def has_rows(self) -> bool:
-        return bool(with_retries(self._sink.path, self._table.live_files))
-
-    def registrations(self) -> list[Registration]:
-        return registrations_in(self._files)
-
-    def register(self, added: Registration, removed: Sequence[Registration]) -> None:
-        with table_errors(self._sink.writing):
-            register_in(self._files, added, removed)
+        return self._call(partial(load_table(self._table.writing).committed_version, writer))
 
 
 @checks_arguments()

@@ -22,7 +22,7 @@ from laminar.errors import OutputError
 from laminar.flow.operators.grouping import Flags, Ints, group, where
 from laminar.flow.staging.changes import ChangeColumns
 from laminar.flow.staging.sink import Commit, StagedSink
-from laminar.io.location import display_name, location
+from laminar.io.location import shown_name
 from laminar.io.nested import is_text
 from laminar.io.read.sources import reason as reason_of
 from laminar.io.write.staged_folder import StagedFolder
@@ -95,7 +95,7 @@ def write_rows(
         column += "_"
     _save(gather_rows(rows, np.array(positions)).append_column(column, texts), sink.rejected, name)
     first = _describe(sink, rows, positions[0], reasons[positions[0]])
-    _log.warning("set %d rows aside in %s: %s", len(positions), _shown(sink.rejected), first)
+    _log.warning("set %d rows aside in %s: %s", len(positions), shown_name(sink.rejected), first)
     return len(rows) - len(positions)
 
 
@@ -273,9 +273,5 @@ def _save(rows: pa.RecordBatch, folder: str, name: str) -> None:
         StagedFolder(folder).replace(name, content.getvalue().to_pybytes())
     except (OSError, pa.ArrowException) as error:
         raise OutputError(
-            f"cannot write rejected rows to {_shown(folder)}: {reason_of(error)}"
+            f"cannot write rejected rows to {shown_name(folder)}: {reason_of(error)}"
         ) from error
-
-
-def _shown(folder: str) -> str:
-    return display_name(location(folder))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 
@@ -59,6 +59,9 @@ class OpenFile(NamedTuple):
     """Whether the file is skipped, because it was read under another name."""
     waits: bool = False
     """Whether nothing can be read or recorded for now."""
+
+
+_Open: TypeAlias = Callable[..., OpenFile | None]
 
 
 class FileOpener:
@@ -132,7 +135,7 @@ class FileOpener:
         return True
 
     def _opened_ahead(
-        self, open_file: Callable[..., OpenFile | None], file: UnreadFile
+        self, open_file: _Open, file: UnreadFile
     ) -> tuple[pa.Schema, OpenFile | None]:
         """Runs in any thread. Returns the kept types that applied, and None to try again."""
         kept, opened = self._typing.kept.schema, None
@@ -169,12 +172,13 @@ class FileOpener:
         if identified is None:
             return None
         source, version = identified
+        open_rows = partial(self._typed, file, source, version, may_add_columns)
         if file.name in file.lane.begun:
-            return self._typed(file, source, version, may_add_columns)
+            return open_rows()
         for earlier, begun in self._begun_by_earlier_release:
             if self._partly_read.is_renamed_to(earlier, begun, file.name):
                 return OpenFile(file, version, is_renamed=True)  # the lane of ``earlier`` reads it
-        return self._compared(file, source, version, may_add_columns)
+        return self._compared(file, version, open_rows)
 
     def _identified(self, file: UnreadFile) -> tuple[SourceFile, Json] | None:
         """The part of a file that can be read now, and its version; None if the file is gone."""
@@ -203,42 +207,35 @@ class FileOpener:
         size_bytes = complete_bytes(source, self._watcher.stamp(name)[0])
         return replace(source, size_bytes=size_bytes, may_grow=True)
 
-    def _compared(
-        self, file: UnreadFile, source: SourceFile, version: Json, may_add_columns: bool
-    ) -> OpenFile | None:
+    def _compared(self, file: UnreadFile, version: Json, open_rows: _Open) -> OpenFile | None:
         """Open a file at its first row that was not read before."""
         verdict = self._repeats.verdict(file.name, version)
         if verdict.waits:
             return OpenFile(file, version, waits=True)
         if not verdict.matches:
-            return self._unmatched(file, source, version, verdict, may_add_columns)
+            return self._unmatched(file, version, verdict, open_rows)
         (origin, read, _), is_whole, doubt = verdict.matches[0]
         if doubt and self._on_repeat != "skip":
-            opened = self._typed(file, source, version, may_add_columns)
+            opened = open_rows()
             if self._on_repeat == "fail" and opened and any(True for _ in opened.batches):
                 raise may_repeat(self._location(file), doubt)
             return opened
         is_redated = is_whole and origin == file.name and read[1] != version[1]
         if is_redated and self._on_repeat == "read" and self._repeats.is_newer_file(origin, read):
-            return self._typed(file, source, version, may_add_columns)  # an equal delivery
+            return open_rows()  # an equal delivery
         if is_whole:
             if origin != file.name:
                 _log.info("%s is skipped: it was read as %s", self._shown(file), origin)
             known = with_rows(version, rows_of(read), sample_of(read))
             return OpenFile(file, known, is_renamed=origin != file.name)
-        return self._typed(file, source, version, may_add_columns, after=(origin, read))
+        return open_rows(after=(origin, read))
 
     def _unmatched(
-        self,
-        file: UnreadFile,
-        source: SourceFile,
-        version: Json,
-        verdict: Verdict,
-        may_add_columns: bool,
+        self, file: UnreadFile, version: Json, verdict: Verdict, open_rows: _Open
     ) -> OpenFile | None:
         if self._repeats.predates_rotated_names(file.name, version):
             return OpenFile(file, version)
-        opened = self._typed(file, source, version, may_add_columns)
+        opened = open_rows()
         if opened is None or opened.facts is None:
             return opened
         doubt = "" if self._on_repeat == "read" else self._doubt(opened, verdict)

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 import pyarrow as pa
 
-from laminar.flow.connectors.piece_reader import PieceReader
+from laminar.flow.connectors.piece_reader import reader_of
 from laminar.flow.connectors.watching.contents import blocks
 from laminar.flow.connectors.watching.file_typing import FileTyping, Typed
 from laminar.flow.connectors.watching.lanes import rows_of, with_rows
@@ -19,6 +19,7 @@ from laminar.flow.connectors.watching.partly_read import interrupted
 from laminar.flow.connectors.watching.row_samples import sample_of_rows
 from laminar.io.read.access.input_file import fingerprint, is_of_prefix
 from laminar.io.read.dataset import split_of
+from laminar.io.read.readers import Reader
 from laminar.io.read.text.json_blocks import PIECE_BYTES
 from laminar.state.snapshot import Json
 
@@ -50,7 +51,7 @@ class FileRows:
         total, reader = start.get("total", 0) - start["rows"], self._reader()
         for number in range(start["piece"], len(facts.pieces)):
             rows = 0
-            for last in reader.read([split_of(facts, [facts.pieces[number]])], 0):
+            for last in filter(len, reader.batches(split_of(facts, [facts.pieces[number]]))):
                 first = last if first is None else first
                 rows, total = rows + len(last), total + len(last)
                 unread, skip = last.slice(min(skip, len(last))), max(0, skip - len(last))
@@ -69,7 +70,7 @@ class FileRows:
         """Every row of the file."""
         reader = self._reader()
         for piece in self._facts.pieces:
-            yield from reader.read([split_of(self._facts, [piece])], 0)
+            yield from filter(len, reader.batches(split_of(self._facts, [piece])))
 
     def _start(self) -> tuple[Json, int]:
         """The position to continue at, and the rows to skip from the start of its piece."""
@@ -101,8 +102,8 @@ class FileRows:
                 rows=None,
                 fingerprint=fingerprint(path, source.rules),
             )
-            return sum(map(len, self._reader().read([split], 0)))
+            return sum(map(len, self._reader().batches(split)))
 
-    def _reader(self) -> PieceReader:
+    def _reader(self) -> Reader:
         typing = self._typing
-        return PieceReader(self._schema, typing.columns, self._facts.row_bytes, typing.options)
+        return reader_of(self._schema, typing.columns, self._facts.row_bytes, typing.options)

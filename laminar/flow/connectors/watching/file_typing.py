@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.flow.connectors.kept_types import KeptTypes, extended, holds
-from laminar.flow.connectors.piece_reader import check_columns, inspect_whole, notes_of
+from laminar.flow.connectors.piece_reader import inspect_whole, notes_of
 from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.sources import START_OVER
 from laminar.io.dialects.hugging_face import check_classes, features_of, with_features
@@ -30,7 +30,7 @@ from laminar.io.read.reconcile import reconcile
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text.csv_types import order_of, type_named
 from laminar.io.read.text.records import EmptyFileError
-from laminar.io.schema import selected, without
+from laminar.io.schema import check_columns, selected, without
 
 SAMPLED_FILES_MAX: Final = 256
 SAMPLED_BYTES_MAX: Final = 256 << 20
@@ -83,7 +83,7 @@ class FileTyping:
                 if waiting is None and not {*absent} <= {*self._stored().names}:
                     return None
                 known = self._with_absent(facts, absent, waiting or tuple)
-            check_columns(self.columns, known, file.name)
+            check_columns(known, self.columns or (), file.name)
             own = unshredded(selected(known, self.options.select))
             # The header of a growing file would make all its columns text.
             if file.schema is not None or (file.may_grow and not facts.inspected_rows):

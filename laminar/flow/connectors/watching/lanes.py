@@ -271,7 +271,7 @@ class Segments:
     """The segments of one folder, whose objects start with ``prefix``. Methods block."""
 
     def __init__(
-        self, context: SourceContext, prefix: str, loaded: dict[str, bytes] | None = None
+        self, context: SourceContext, prefix: str, loaded: dict[str, bytes] | None
     ) -> None:
         """``loaded`` keeps what is read, so that a scheduled run reads each segment once."""
         self._loaded = loaded

@@ -29,20 +29,12 @@ class RemoteWatcher(Watcher):
     def __init__(
         self, root: str, input_format: SourceFormat | None = None, wanted: FileFilter = ALL_FILES
     ) -> None:
-        super().__init__(input_format, wanted)
+        super().__init__("", input_format, wanted)
         self._root = root
-        self._stamps: dict[str, tuple[int, int]] = {}
-        """The size and modification time of each object that is an input."""
         self._others: set[str] = set()
         """The objects that are no input now, but may have been with another pattern."""
         is_table = root.startswith("iceberg:") or table_at(root) is not None
         self._tables = {"."} if is_table else set()
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._stamps)
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._stamps
 
     @property
     def tables(self) -> list[str]:
@@ -66,7 +58,9 @@ class RemoteWatcher(Watcher):
             if before.get(name) != stamp or name in self._young
         ]
         self.departed = {
-            name: stamp for name, stamp in before.items() if self._stamps.get(name) != stamp
+            name: (stamp[0], stamp[1])
+            for name, stamp in before.items()
+            if self._stamps.get(name) != stamp
         }
         self.clock_ns = max((modified_ns for _, modified_ns in self._stamps.values()), default=0)
         self._young = {name for name in changed if self._is_too_young(name, self._stamps[name][1])}
@@ -77,18 +71,13 @@ class RemoteWatcher(Watcher):
         """See :class:`.Watcher`."""
         return name in self._stamps or name in self._others
 
-    def stamp(self, name: str) -> list[int]:
-        """See :class:`.Watcher`."""
-        return list(self._stamps[name])
-
     def trace(self, name: str) -> int:
         """See :class:`.Watcher`."""
         return self._stamps[name][0]
 
     def file(self, name: str) -> SourceFile:
         """See :class:`.Watcher`."""
-        size_bytes, _ = self._stamps[name]
-        return self._described(name, size_bytes)
+        return self._described(name, self._stamps[name][0])
 
     def identified(
         self, name: str, size_bytes: int | None = None

@@ -20,13 +20,7 @@ from laminar.flow.connectors.commit_order import unordered
 from laminar.flow.connectors.kept_types import KeptTypes
 from laminar.flow.connectors.known_paths import known_name
 from laminar.flow.connectors.piece_reader import LANES, recorded
-from laminar.flow.connectors.source_context import (
-    AVAILABLE_NOW,
-    FIRST_RUN,
-    READING,
-    Outputs,
-    SourceContext,
-)
+from laminar.flow.connectors.source_context import FIRST_RUN, READING, Outputs, SourceContext
 from laminar.flow.connectors.sources import FolderItem, Item, Source, WatchedSource
 from laminar.flow.connectors.watching.backlog import NO_ROWS, BacklogReader
 from laminar.flow.connectors.watching.file_filter import ALL_FILES, FileFilter
@@ -131,13 +125,13 @@ class Folder(WatchedSource):
 
     def planned(self) -> tuple[Source, Json]:
         """See :class:`~laminar.flow.connectors.sources.Source`."""
-        facts, rules, outputs = FIRST_RUN.get()
+        facts, rules, outputs, available_now = FIRST_RUN.get()
         self._check_exists(is_first_run=facts is None)
         self._check_log(None if self.path.startswith("iceberg:") else file_log_at(self.path))
         check_report_path(self.options.bad_rows, [self.path])
         wanted = self.wanted.excluding(self.path, outputs, may_cycle=self.on_repeat == "read")
         folder = replace(self, wanted=wanted)
-        available = folder._available() if AVAILABLE_NOW.get() else None
+        available = folder._available() if available_now else None
         if facts is None and not rules.legacy:
             text = _text_keys(available.names if available else folder.watcher().poll())
         else:
@@ -427,8 +421,7 @@ class _Reading:
             self._read_before,
             skip_changes=folder.skip_changes,
             on_repeat=folder.on_repeat,
-            in_commit_order=folder.outputs.has_one_reader,
-            needs_order=folder.outputs.needs_order,
+            outputs=folder.outputs,
             until=folder.available.versions[key] if folder.available else None,
         )
 

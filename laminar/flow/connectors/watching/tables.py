@@ -19,6 +19,7 @@ from typing import TypeVar
 
 from laminar.errors import InputError
 from laminar.flow.connectors.commit_order import table_of, unordered
+from laminar.flow.connectors.source_context import Outputs
 from laminar.flow.connectors.sources import START_OVER
 from laminar.flow.connectors.watching.lanes import (
     MISSING_SINCE,
@@ -51,9 +52,9 @@ class TableFollower:
     """The table at ``key`` in the folder ``root``, or the table of a catalog that ``root`` names.
 
     ``agreed`` gives the value that all workers use for a name. ``read_before`` has the files that
-    any split has read one by one, as release 0.3 did. Commits after ``until`` are ignored. With
-    ``in_commit_order``, even the files of the first version are ordered by the log. If the
-    log cannot tell, that is an error for a job that ``needs_order``.
+    any split has read one by one, as release 0.3 did. Commits after ``until`` are ignored. If the
+    ``outputs`` have one reader, even the files of the first version are ordered by the log. If the
+    log cannot tell, that is an error for outputs that need an order.
     """
 
     def __init__(
@@ -66,12 +67,10 @@ class TableFollower:
         *,
         skip_changes: bool,
         on_repeat: OnRepeat,
-        in_commit_order: bool,
-        needs_order: bool,
+        outputs: Outputs,
         until: Version | None,
     ) -> None:
-        self._in_commit_order, self._needs_order = in_commit_order, needs_order
-        self._on_repeat = on_repeat
+        self._on_repeat, self._outputs = on_repeat, outputs
         self._root, self._key, self._lanes = root, key, lanes
         self._location, self._until = _location(root, key), until
         self._agreed, self._read_before, self._skip_changes = agreed, read_before, skip_changes
@@ -189,7 +188,7 @@ class TableFollower:
         commits = self._call(partial(log.commits, cursor["version"]))
         if cursor.get("is_snapshot"):
             snapshot = partial(log.snapshot, cursor["version"])
-            if self._in_commit_order and not migrated:
+            if self._outputs.has_one_reader and not migrated:
                 snapshot = partial(self._ordered_snapshot, log, cursor["version"])
             commits.insert(0, Commit(cursor["version"], (), snapshot))
         for commit in commits:
@@ -208,7 +207,7 @@ class TableFollower:
 
     def _ordered_snapshot(self, log: TableLog, version: Version) -> list[SourceFile]:
         files, orders = log.snapshot(version), log.append_orders(version)
-        if self._needs_order and any(file.name not in orders for file in files):
+        if self._outputs.needs_order and any(file.name not in orders for file in files):
             why = "rows were rewritten, or commits expired, before the job first read it"
             raise unordered(str(self), why)
         return sorted(files, key=lambda file: orders.get(file.name, ()))

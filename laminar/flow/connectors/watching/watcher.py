@@ -54,12 +54,14 @@ class _KindsWithRotated(Kinds):
 class Watcher(ABC):
     """The input files of a folder or a prefix, by their relative names. Methods block."""
 
-    def __init__(self, input_format: SourceFormat | None, wanted: FileFilter) -> None:
+    def __init__(self, prefix: str, input_format: SourceFormat | None, wanted: FileFilter) -> None:
         self.departed: dict[str, tuple[int, int]] = {}
         """The former :meth:`trace` and time of files that the last poll found gone or replaced."""
         self.clock_ns = 0
         """The latest change that the last poll has seen, by the clock of the storage."""
-        self._wanted = wanted
+        self._prefix, self._wanted = prefix, wanted
+        self._stamps: dict[str, tuple[int, ...]] = {}
+        """By ``prefix`` and name: the size, time and any inode of each input; empty if unknown."""
         self._young: set[str] = set()
         """The files that a later poll will report, once they are old enough."""
         self._kinds = _KindsWithRotated(input_format)
@@ -73,14 +75,6 @@ class Watcher(ABC):
     def poll(self) -> list[str]:
         """The files that are new or modified: oldest first, then in natural order."""
 
-    @abstractmethod
-    def __contains__(self, name: str) -> bool:
-        """Whether the last poll has seen a file."""
-
-    @abstractmethod
-    def __iter__(self) -> Iterator[str]:
-        """The files that the last poll has seen."""
-
     @property
     @abstractmethod
     def tables(self) -> list[str]:
@@ -89,10 +83,6 @@ class Watcher(ABC):
     @abstractmethod
     def exists(self, name: str) -> bool:
         """Whether a file is still there, and so must be remembered."""
-
-    @abstractmethod
-    def stamp(self, name: str) -> list[int]:
-        """The size and modification time of a file at the last poll."""
 
     @abstractmethod
     def trace(self, name: str) -> int:
@@ -110,6 +100,18 @@ class Watcher(ABC):
 
         With ``size_bytes``, both describe only the start of a local file.
         """
+
+    def __contains__(self, name: str) -> bool:
+        """Whether the last poll has seen a file."""
+        return self._prefix + name in self._stamps
+
+    def __iter__(self) -> Iterator[str]:
+        """The files that the last poll has seen."""
+        return (path.removeprefix(self._prefix) for path in self._stamps)
+
+    def stamp(self, name: str) -> list[int]:
+        """The size and modification time of a file at the last poll."""
+        return list(self._stamps[self._prefix + name][:2] or (0, 0))
 
     def format_of(self, name: str) -> SourceFormat | None:
         """The format of a file of that name, if it is known."""
@@ -181,11 +183,9 @@ class FolderWatcher(Watcher):
     def __init__(
         self, root: str, input_format: SourceFormat | None = None, wanted: FileFilter = ALL_FILES
     ) -> None:
-        super().__init__(input_format, wanted)
         self._root = os.path.join(root, "")
+        super().__init__(self._root, input_format, wanted)
         self._directories: dict[str, _Directory] = {}
-        self._stamps: dict[str, tuple[int, int, int] | None] = {}
-        """The stamp of each known file, by path."""
         self._links: dict[str, str] = {}
         """The targets of files that are reached through a link."""
         self._aliases: set[str] = set()
@@ -194,20 +194,9 @@ class FolderWatcher(Watcher):
         self._by_inode: dict[int, list[str]] | None = None
         """The names of the files, once they were needed after a poll."""
 
-    def __contains__(self, name: str) -> bool:
-        return self._root + name in self._stamps
-
-    def __iter__(self) -> Iterator[str]:
-        return (path.removeprefix(self._root) for path in self._stamps)
-
     def exists(self, name: str) -> bool:
         """See :class:`Watcher`. A listing can miss a file that is renamed meanwhile."""
         return name in self or os.path.exists(self._root + name)
-
-    def stamp(self, name: str) -> list[int]:
-        """See :class:`Watcher`."""
-        modified_ns, size_bytes, _ = self._stamps[self._root + name] or (0, 0, 0)
-        return [size_bytes, modified_ns]
 
     def trace(self, name: str) -> int:
         """See :class:`Watcher`."""
@@ -280,17 +269,17 @@ class FolderWatcher(Watcher):
                 self._scan(suspects, relists_unsettled=False)
             for path in sorted(filter(self._stamps.__contains__, suspects)):
                 status = _status(path)
-                stamp = status and (status.st_mtime_ns, status.st_size, status.st_ino)
+                stamp = (status.st_size, status.st_mtime_ns, status.st_ino) if status else ()
                 self.clock_ns = max(self.clock_ns, status.st_ctime_ns if status else 0)
-                if stamp and self._is_too_young(path, stamp[0]):
+                if stamp and self._is_too_young(path, stamp[1]):
                     self._young.add(path)
                     continue
-                if stamp is None or stamp[1] < (self._stamps[path] or stamp)[1]:  # or truncated
+                if not stamp or stamp[0] < (self._stamps[path] or stamp)[0]:  # or truncated
                     self._note_departure(path)
                 if stamp and stamp != self._stamps[path] and not self._is_alias(path, resolved):
                     name = path.removeprefix(self._root)
-                    changed.append((stamp[0], natural_key(name), name))
-                self._stamps[path] = stamp or None
+                    changed.append((stamp[1], natural_key(name), name))
+                self._stamps[path] = stamp
         except OSError as error:
             raise InputError(f"{error.filename}: {error.strerror}") from error
         return [name for *_, name in sorted(changed)]
@@ -348,13 +337,13 @@ class FolderWatcher(Watcher):
                 known.pop(path, None)
             self._aliases.discard(path)
         new = [path for path, _ in inodes.items() - directory.inodes.items()]
-        self._stamps |= dict.fromkeys(new)
+        self._stamps |= dict.fromkeys(new, ())
         directory.inodes = inodes
         return new
 
     def _note_departure(self, path: str) -> None:
         if known := self._stamps.get(path):
-            self.departed[path.removeprefix(self._root)] = known[2], known[0]
+            self.departed[path.removeprefix(self._root)] = known[2], known[1]
 
     def _resolved(self, path: str) -> str:
         """``path`` without the links below the root."""

@@ -82,9 +82,7 @@ class _Watchdog:
         """What the operation waits for, if anything. Raises if the server does not answer."""
         try:
             with closing(self._connect(**self._address, connect_timeout=PROBE_TIMEOUT_S)) as probe:
-                waits = _within_timeout(
-                    probe, lambda: probe.execute(_WAITS, [self._pid]).fetchall()
-                )
+                waits = _waits_within_timeout(probe, self._pid)
         except psycopg.errors.ConnectionTimeout:
             raise
         except psycopg.Error:  # libpq does not tell a missing route from a limit on connections
@@ -101,12 +99,12 @@ class _Watchdog:
         return None
 
 
-def _within_timeout(connection: Any, query: Callable[[], Any]) -> Any:
+def _waits_within_timeout(connection: Any, pid: int) -> Any:
     with interrupting(connection.fileno()) as interrupt:
         timer = Timer(PROBE_TIMEOUT_S, interrupt)
         timer.daemon = True
         timer.start()
         try:
-            return query()
+            return connection.execute(_WAITS, [pid]).fetchall()
         finally:
             timer.cancel()

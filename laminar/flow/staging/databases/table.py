@@ -136,7 +136,10 @@ class SqlTable(RecordingTable):
                 insert(pa.RecordBatch.from_pylist([], schema).select(list(columns)))
             except Exception as error:
                 if self.changes and "ON CONFLICT" in str(error):
-                    raise self._no_unique_key(self.changes) from error
+                    raise OutputError(
+                        f"{self} has no primary key or unique index on just the key: run "
+                        f"{self._unique_index(self.changes.key)}"
+                    ) from error
                 raise
 
         self._run(accept)
@@ -283,20 +286,18 @@ class SqlTable(RecordingTable):
         return self._entries(connection).get(writer, 0) if exists else 0
 
     def _checked_version(self, connection: Connection) -> int | None:
-        first, second, _ = self.placeholders
-        query = (
-            f"SELECT commit_id FROM {self._progress} WHERE table_name = {first} AND "
-            f"writer = {second}"
-        )
-        for (version,) in connection.execute(query, _FORMAT_ROW).fetchall():
+        table, writer = _FORMAT_ROW
+        if (version := self._commits(connection, table).get(writer)) is not None:
             check_version("commit records", f"{PROGRESS} beside {self}", version, FORMAT)
-            return int(version)
-        return None
+        return version
 
     def _entries(self, connection: Connection) -> dict[str, int]:
         self._checked_version(connection)
+        return self._commits(connection, self._name)
+
+    def _commits(self, connection: Connection, table: str) -> dict[str, int]:
         query = f"SELECT writer, commit_id FROM {self._progress} WHERE table_name = "
-        return dict(connection.execute(query + self.placeholders[0], [self._name]).fetchall())
+        return dict(connection.execute(query + self.placeholders[0], [table]).fetchall())
 
     def _record(self, connection: Connection, writer: str, id_: int) -> None:
         connection.execute(
@@ -310,12 +311,6 @@ class SqlTable(RecordingTable):
         statement = f"DELETE FROM {self._progress} WHERE table_name = {first} AND writer = {second}"
         for writer in writers:
             connection.execute(statement, [self._name, writer])
-
-    def _no_unique_key(self, changes: ChangeColumns) -> OutputError:
-        return OutputError(
-            f"{self} has no primary key or unique index on just the key: run "
-            f"{self._unique_index(changes.key)}"
-        )
 
     def _unordered_version(self, changes: ChangeColumns) -> OutputError:
         return OutputError(
