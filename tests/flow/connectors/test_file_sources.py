@@ -222,3 +222,15 @@ def test_an_idle_poll_does_not_depend_on_the_number_of_finished_files(tmp_path, 
     assert (stat.call_count, scandir.call_count) == (1 + folder_watcher.RECHECKS_PER_POLL, 0)
     (tmp_path / "7.csv").write_text("overwritten in place")
     assert [name for _ in range(10) for name in watcher.poll()] == ["7.csv"]
+
+
+@pytest.mark.parametrize("source", [flow.files, flow.folder])
+def test_a_selected_column_that_a_file_has_twice_is_refused(tmp_path, source):
+    pq.write_table(pa.table([[1], [2]], names=["n", "n"]), tmp_path / "twice.parquet")
+
+    def read():
+        planned, _ = source(tmp_path, columns=["n"]).planned()
+        return next(planned.read(dict.fromkeys(planned.splits())))
+
+    with pytest.raises(InputError, match="has 2 columns named 'n'"):
+        read()
