@@ -37,7 +37,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, Literal, TypeAlias, get_args
+from typing import Final, TypeAlias, get_args
 
 import msgspec
 
@@ -71,18 +71,6 @@ from laminar.repartition.scheduler import (
     TakeCheckpoint,
 )
 from laminar.support.task_times import TaskTimes
-
-FailureKind: TypeAlias = Literal[
-    "column type",
-    "input",
-    "resume",
-    "output",
-    "key",
-    "config",
-    "peer",
-    "spill",
-    "other",
-]
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -156,7 +144,8 @@ class Ready(msgspec.Struct, frozen=True):
 class Failure(msgspec.Struct, frozen=True):
     """The worker has failed."""
 
-    kind: FailureKind
+    kind: str
+    """The name of a class in :mod:`laminar.errors`."""
     message: str
 
 
@@ -266,56 +255,23 @@ FromWorker: TypeAlias = (
 )
 AnyMessage: TypeAlias = ToWorker | FromWorker
 
-_KINDS: Final[dict[str, type[Any]]] = {
-    "Membership": Identity,
-    "PlanRequest": PlanRequest,
-    "StartCounting": StartCounting,
-    "Count": Count,
-    "Counted": Counted,
-    "Assignment": Assignment,
-    "Work": Work,
-    "Forget": Forget,
-    "Recall": Recall,
-    "Readmit": Readmit,
-    "Save": TakeCheckpoint,
-    "Finish": Finish,
-    "Ready": Ready,
-    "Planned": Planned,
-    "Progress": WorkerProgress,
-    "Failure": Failure,
-    "Done": Done,
-    "Notice": Notice,
-    "Received": Received,
-    "Forgot": Forgot,
-    "Readmitted": Readmitted,
-    "Unreachable": Unreachable,
-    "LinkFailing": LinkFailing,
-    "Saving": CheckpointStarted,
-    "Saved": CheckpointCompleted,
-    "Finished": Finished,
-}
-"""By wire tag, which does not change with the name of a class."""
-_TAGS: Final = {kind: tag for tag, kind in _KINDS.items()}
-_FIELDS: Final = {"life": "incarnation", "lives": "incarnations"}
-"""The fields whose key on the wire is not their name."""
-_KEYS: Final = {field: key for key, field in _FIELDS.items()}
+_KINDS: Final = {kind.__name__: kind for kind in get_args(AnyMessage)}
 
-_FAILURES: Final[list[tuple[type[LaminarError], FailureKind]]] = [
-    (ColumnTypeError, "column type"),  # before its base class
-    (InputError, "input"),
-    (ResumeError, "resume"),  # likewise
-    (OutputError, "output"),
-    (UnsupportedKeyError, "key"),
-    (SpillError, "spill"),
-    (ConfigError, "config"),
-    (RemoteError, "peer"),
-]
+_ERRORS: Final = (
+    ColumnTypeError,  # before its base class
+    InputError,
+    ResumeError,  # likewise
+    OutputError,
+    UnsupportedKeyError,
+    SpillError,
+    ConfigError,
+    RemoteError,
+)
 
 
 def encode(message: AnyMessage) -> bytes:
     """Encode a message as one line, including the newline."""
-    fields = msgspec.to_builtins(message, enc_hook=encodable)
-    body = {"is": _TAGS[type(message)]} | {_KEYS.get(name, name): fields[name] for name in fields}
+    body = {"is": type(message).__name__} | msgspec.to_builtins(message, enc_hook=encodable)
     # Not msgspec.json, which rejects the surrogates that stand for non-UTF-8 bytes in file names.
     return json.dumps(body, separators=(",", ":")).encode() + b"\n"
 
@@ -323,11 +279,11 @@ def encode(message: AnyMessage) -> bytes:
 def decode(line: bytes) -> AnyMessage:
     """Decode and validate a line. Raises :class:`~laminar.errors.WorkerError` if it is invalid."""
     try:
-        body = {_FIELDS.get(key, key): value for key, value in json.loads(line).items()}
+        body = json.loads(line)
         message: AnyMessage = msgspec.convert(
             body, _KINDS[body["is"]], strict=False, dec_hook=lambda _, text: location(text)
         )
-    except (ValueError, KeyError, TypeError, AttributeError) as error:
+    except (ValueError, KeyError, TypeError) as error:
         raise WorkerError(f"invalid worker protocol message ({error}): {line[:80]!r}") from error
     return message
 
@@ -341,16 +297,14 @@ def prepare_decoding() -> None:
 def failure_of(error: LaminarError | MemoryError) -> Failure:
     """Convert an error into a message for the coordinator."""
     if isinstance(error, MemoryError):
-        return Failure("other", out_of_memory(str(error)))
-    for kind, name in _FAILURES:
-        if isinstance(error, kind):
-            return Failure(name, str(error))
-    return Failure("other", str(error))
+        return Failure(WorkerError.__name__, out_of_memory(str(error)))
+    kind = next((kind for kind in _ERRORS if isinstance(error, kind)), WorkerError)
+    return Failure(kind.__name__, str(error))
 
 
 def error_of(failure: Failure, worker: str) -> LaminarError:
     """Convert a worker's failure into the error that the job raises."""
-    for kind, name in _FAILURES:
-        if name == failure.kind and not issubclass(kind, RemoteError):
+    for kind in _ERRORS:
+        if kind.__name__ == failure.kind and kind is not RemoteError:
             return kind(failure.message)
     return WorkerError(f"{worker} failed: {failure.message}")

@@ -15,7 +15,7 @@ from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
-from laminar.errors import JobError, ResumeError
+from laminar.errors import JobError, RemoteError, ResumeError
 from laminar.hosting.supervisor import Exited, Unresponsive
 from laminar.io.commit.output import Output
 from laminar.io.location import display_name
@@ -210,7 +210,7 @@ class Run:
                 self.files |= {file.name: file for file in files}
                 self._samples.append((message.sampled_rows, message.sampled_keys))
                 scheduler.finished(by)
-            case Failure(kind="peer"):
+            case Failure(kind=RemoteError.__name__):
                 member.process.kill(f"failed: {message.message}")
             case Failure():
                 raise error_of(message, member.name)

@@ -72,7 +72,7 @@ def test_an_unexpected_exception_is_the_last_stderr_line(error):
 @pytest.mark.slow
 def test_an_error_caused_by_the_data_is_an_input_failure():
     code, (_, failure), _ = run_failing_worker("UnicodeError('not text')")
-    assert (code, failure) == (1, Failure("input", "cannot process the input: not text"))
+    assert (code, failure) == (1, Failure("InputError", "cannot process the input: not text"))
 
 
 @pytest.mark.slow
