@@ -2,14 +2,13 @@
 
 Invariant: the manifest is replaced atomically, after every file that it names is durable.
 
-Stored keys are stable identifiers: the keys of :data:`OPTIONS` and :data:`FILE_FIELDS` and the
-names in :class:`_Stored`. They never change, whatever the attributes behind them are called.
+The keys of :data:`OPTIONS`, and the fields of :class:`Manifest` and of ``File``, are stored, so
+they never change.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -37,21 +36,13 @@ from laminar.support.format_versions import check_version
 
 FORMAT: Final = 8
 
-FILE_FIELDS: Final = {
-    "name": "name",
-    "partition": "partition",
-    "rows": "rows",
-    "size_bytes": "size_bytes",
-    "receipt": "receipt",
-}
-"""The stored keys of a finished file, and their attributes in a ``File``."""
 
 _DIGITS: Final = bytes.maketrans(b"\0\1", b"01")
 _FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
 
 
-class _Stored(msgspec.Struct):
-    """Format versions 6 to 8.
+class Manifest(msgspec.Struct, frozen=True):
+    """What a run needs to know about the run that it resumes, in format versions 6 to 8.
 
     Version 7 adds options and stages local files with a suffix. Version 8 may have the ``rules`` of
     release 0.8.
@@ -65,20 +56,15 @@ class _Stored(msgspec.Struct):
     division: Division
     schema: str
     spread: tuple[int, ...]
-    files: list[dict[str, Any]]
-    received: list[tuple[str, dict[int, dict[int, int]]]]
+    files: tuple[File, ...]
+    """The finished files."""
+    packed_received: list[tuple[str, dict[int, dict[int, int]]]] = msgspec.field(name="received")
     rows: dict[int, int]
+    """The row counts of the splits that were read completely."""
     readers: int
     """The number of readers that the splits were grouped for; ``received`` is by group."""
     rules: Rules
     format: int = FORMAT
-
-
-@dataclass(frozen=True, slots=True)
-class Manifest:
-    """What a run needs to know about the run that it resumes."""
-
-    _stored: _Stored
 
     @classmethod
     def of(
@@ -90,71 +76,57 @@ class Manifest:
     ) -> Manifest:
         """The manifest of a run that has finished ``request.files``."""
         return cls(
-            _Stored(
-                options=option_values(request.spec, OPTIONS),
-                whole_csv=request.whole_csv,
-                fingerprints=fingerprints_of(plan),
-                division=division_of(plan),
-                schema=plan.layout.schema,
-                spread=plan.layout.spread,
-                files=[stored_values(file, FILE_FIELDS) for file in request.files],
-                received=[
-                    (progress.whole.translate(_DIGITS).decode(), progress.partly)
-                    for progress in received
-                ],
-                rows=dict(rows),
-                readers=request.readers,
-                rules=min((split.rules for split in plan.splits), default=request.rules),
-            )
+            options=option_values(request.spec, OPTIONS),
+            whole_csv=request.whole_csv,
+            fingerprints=fingerprints_of(plan),
+            division=division_of(plan),
+            schema=plan.layout.schema,
+            spread=plan.layout.spread,
+            files=request.files,
+            packed_received=[
+                (progress.whole.translate(_DIGITS).decode(), progress.partly)
+                for progress in received
+            ],
+            rows=dict(rows),
+            readers=request.readers,
+            rules=min((split.rules for split in plan.splits), default=request.rules),
         )
-
-    @property
-    def files(self) -> tuple[File, ...]:
-        """The finished files."""
-        named = [{FILE_FIELDS[key]: file[key] for key in file} for file in self._stored.files]
-        return msgspec.convert(named, tuple[File, ...], str_keys=True)
 
     @property
     def is_sorted(self) -> bool:
         """Whether the finished files are sorted."""
-        return bool(self._stored.options.get("--sort-by"))
+        return bool(self.options.get("--sort-by"))
 
     @property
     def workers(self) -> int:
         """The number of workers, which own the partitions."""
-        return len(self._stored.received)
+        return len(self.packed_received)
 
     @property
     def received(self) -> tuple[Received, ...]:
         """The rows in the finished files, by worker."""
         return tuple(
             Received(bytearray(whole.encode().translate(_FLAGS)), partly)
-            for whole, partly in self._stored.received
+            for whole, partly in self.packed_received
         )
-
-    @property
-    def rows(self) -> Mapping[int, int]:
-        """The row counts of the splits that were read completely."""
-        return self._stored.rows
 
     def request(self, spec: JobSpec, place: Location) -> PlanRequest:
         """The request that plans the resumed run like the earlier one."""
-        stored = self._stored
         return PlanRequest(
             spec,
-            stored.whole_csv,
+            self.whole_csv,
             place,
             self.files,
-            stored.schema,
-            stored.division,
-            stored.rules,
-            stored.readers,
+            self.schema,
+            self.division,
+            self.rules,
+            self.readers,
             is_resumed=True,
         )
 
     def encode(self) -> bytes:
         """A checksum line, followed by JSON."""
-        return with_checksum(self._stored)
+        return with_checksum(self)
 
     @classmethod
     def decode(cls, text: bytes, place: object) -> Manifest:
@@ -166,7 +138,7 @@ class Manifest:
         path = f"{place}/{MANIFEST}"
         with checked_json(text, path) as stored:
             check_version("resume manifest", path, stored["format"], FORMAT)
-            return cls(msgspec.convert(migrated(stored), _Stored, str_keys=True))
+            return msgspec.convert(migrated(stored), cls, str_keys=True)
 
     def notes(self) -> tuple[str, ...]:
         """The summary's note on the work that resuming saved."""
@@ -176,7 +148,7 @@ class Manifest:
     def check_options(self, spec: JobSpec) -> None:
         """Raise :class:`~laminar.errors.ResumeError` unless ``spec`` asks for the same output."""
         defaults = JobSpec(inputs=spec.inputs, by=spec.by or ("key",), out=spec.out, workers=1)
-        before = stored_values(defaults, OPTIONS) | self._stored.options
+        before = stored_values(defaults, OPTIONS) | self.options
         now = option_values(spec, OPTIONS)
         if spec.seed is not None:
             del now["--workers"]  # only whole shards are finished, and any worker can write one
@@ -184,14 +156,9 @@ class Manifest:
 
     def check_plan(self, plan: Plan) -> None:
         """Raise :class:`~laminar.errors.ResumeError` if the inputs have changed."""
-        changed = next(_changes(self._stored, plan), None)
-        if changed is not None:
-            raise ResumeError(changed)
-
-
-def _changes(before: _Stored, now: Plan) -> Iterator[str]:
-    yield from changed_files(before.fingerprints, fingerprints_of(now))
-    if before.schema != now.layout.schema:
-        yield "the schema differs from that of the finished files"
-    if (before.division, before.spread) != (division_of(now), now.layout.spread):
-        yield "the input splits have changed"
+        for change in changed_files(self.fingerprints, fingerprints_of(plan)):
+            raise ResumeError(change)
+        if self.schema != plan.layout.schema:
+            raise ResumeError("the schema differs from that of the finished files")
+        if (self.division, self.spread) != (division_of(plan), plan.layout.spread):
+            raise ResumeError("the input splits have changed")

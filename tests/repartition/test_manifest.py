@@ -11,7 +11,7 @@ from laminar.io.read.access.input_file import fingerprint
 from laminar.io.read.plan import Layout, Plan, Rules, Split
 from laminar.io.target import File
 from laminar.io.write.part_files import FolderFiles
-from laminar.repartition.manifest import FILE_FIELDS, Manifest
+from laminar.repartition.manifest import Manifest
 from laminar.repartition.scheduler import Received
 
 SPEC = JobSpec(inputs=("in",), by=("x", "y"), out=Path("out"), workers=2)
@@ -59,7 +59,8 @@ def test_every_option_and_file_field_has_an_identifier():
         set(attributes(SPEC, "")) - {*OPTIONS.values(), "compression", "writing.derived"}
         == may_change
     )
-    assert set(FILE_FIELDS.values()) == {field.name for field in dataclasses.fields(File)}
+    stored_keys = {"name", "partition", "rows", "size_bytes", "receipt"}
+    assert stored_keys == {field.name for field in dataclasses.fields(File)}
 
 
 @pytest.mark.parametrize("change", [lambda text: text[:-1], lambda text: text.replace(b"7", b"8")])
