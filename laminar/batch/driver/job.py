@@ -22,7 +22,7 @@ from typing import Any
 import anyio
 
 from laminar.batch.driver.call_policy import CallPolicy
-from laminar.batch.driver.members import Member, Members
+from laminar.batch.driver.members import Members
 from laminar.batch.driver.stage import Stage, with_merges
 from laminar.batch.events import log_new_events
 from laminar.batch.output.publisher import Destination
@@ -30,7 +30,7 @@ from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings,
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.report.progress import Progress
 from laminar.batch.report.stage_record import TaskResult
-from laminar.batch.request.hosts import TIMEOUTS
+from laminar.batch.request.hosts import unresponsive_s
 from laminar.batch.scheduling.orders import Complete, GiveUp
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import TaskId
@@ -300,8 +300,10 @@ class Job:
             bytes_total=0,
             files=0,
             workers=tuple(member.progress for member in members),
-            pids=tuple(map(_live_pid, members)),
-            silent_s=tuple(map(_unresponsive_s, members)),
+            pids=tuple(
+                0 if member.worker.exited else member.worker.process.pid for member in members
+            ),
+            silent_s=tuple(map(unresponsive_s, members)),
             lost=tuple(self.progress.lost_workers),
             losses=tuple(self.progress.events),
             stages=stages,
@@ -350,16 +352,3 @@ class Job:
             store_read_requests=sum(report.store_read_requests for report in reports),
             bytes_stored=sum(report.bytes_stored for report in reports),
         )
-
-
-def _live_pid(member: Member) -> int:
-    """The process id of a worker; 0 once it has exited."""
-    return 0 if member.worker.exited else member.worker.process.pid
-
-
-def _unresponsive_s(member: Member) -> float:
-    """How long a running worker has been silent; 0 unless that is long enough for a warning."""
-    if member.worker.exited or not member.address:
-        return 0.0
-    silent_s = member.worker.silent_s
-    return silent_s if silent_s >= TIMEOUTS.warning_s else 0.0

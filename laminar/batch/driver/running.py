@@ -17,14 +17,13 @@ from laminar.batch.driver.job import Job, JobRequest
 from laminar.batch.driver.pool import Pool
 from laminar.batch.output.publisher import Destination, TaskOutput, task_output
 from laminar.batch.output.results import TaskFiles
-from laminar.batch.output.resume_checks import starting_over
+from laminar.batch.output.resume_checks import with_restarts
 from laminar.batch.protocol import JobSettings
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.options import CallOptions
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
-from laminar.errors import QueryError, ResumeError
-from laminar.io.commit.outputs import MISLED
+from laminar.errors import QueryError
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +125,7 @@ async def run_program(
 
     while True:
         try:
-            return await _run_with_restarts(program, pool, request_for)
+            return await with_restarts(partial(_run_once, program, pool, request_for))
         except QueryError as error:
             if not isinstance(program, Recoverable):
                 raise
@@ -136,28 +135,11 @@ async def run_program(
         program = fallback
 
 
-async def _run_with_restarts(
-    program: Program, pool: Pool, request_for: Callable[[Destination], JobRequest]
-) -> Summary:
-    warnings: list[str] = []
-    run_once = partial(_run_once, program, pool, request_for, warnings)
-    try:
-        try:
-            return await run_once(cautious=False)
-        except ResumeError as error:  # the output has discarded that work
-            warnings.append(starting_over(error))
-        return await run_once(cautious=False)
-    except MISLED as error:
-        summary = await run_once(cautious=True)
-        return replace(summary, notes=(*summary.notes, f"read twice: {error}"))
-
-
 async def _run_once(
     program: Program,
     pool: Pool,
     request_for: Callable[[Destination], JobRequest],
     warnings: Sequence[str],
-    *,
     cautious: bool,
 ) -> Summary:
     spec = program.spec

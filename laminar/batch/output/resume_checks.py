@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
 from laminar.batch.request.spec import JobSpec, encodable
+from laminar.batch.summary import Summary
 from laminar.errors import NewerFormatError, ResumeError
+from laminar.io.commit.outputs import MISLED
 from laminar.io.read.plan import Division, Plan
 from laminar.support.option_names import spell
 from laminar.support.redaction import without_secrets
@@ -136,6 +139,23 @@ def without_credentials(options: dict[str, Any]) -> dict[str, Any]:
             redacted[option] = without_secrets(options[option])
     redacted["INPUT"] = list(map(without_secrets, options["INPUT"]))
     return redacted
+
+
+async def with_restarts(run: Callable[[Sequence[str], bool], Awaitable[Summary]]) -> Summary:
+    """Run a job again if earlier work does not fit, or if a sample of the input has misled it.
+
+    ``run`` gets the warnings to show, and whether it must conclude nothing from samples.
+    """
+    warnings: list[str] = []
+    try:
+        try:
+            return await run(warnings, False)
+        except ResumeError as error:  # the output has discarded that work
+            warnings.append(starting_over(error))
+        return await run(warnings, False)
+    except MISLED as error:
+        summary = await run(warnings, True)
+        return replace(summary, notes=(*summary.notes, f"read twice: {error}"))
 
 
 def starting_over(error: ResumeError) -> str:

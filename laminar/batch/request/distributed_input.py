@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from laminar.errors import InputError, LaminarError
+from laminar.support.libraries import is_instance
 from laminar.support.paths import user_path
 
 if TYPE_CHECKING:
@@ -54,12 +54,6 @@ def engine_of(data: object) -> str | None:
     if is_instance(data, "dask.dataframe", "DataFrame"):
         return "dask"
     return None
-
-
-def is_instance(data: object, module_name: str, class_name: str) -> bool:
-    """``isinstance`` without an import: a class that is not loaded has no instances."""
-    loaded_class = getattr(sys.modules.get(module_name), class_name, None)
-    return loaded_class is not None and isinstance(data, loaded_class)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from laminar.hosting.supervisor import Timeouts
 
 if TYPE_CHECKING:
     from laminar.hosting.agents.remote import RemoteHost
+    from laminar.hosting.pool import PoolMember
 
 TIMEOUTS: Final = Timeouts(check_interval_s=1.0, warning_s=5.0, kill_s=40.0, startup_s=120.0)
 """When the supervisor warns about a silent worker, and when it kills the worker.
@@ -21,6 +22,14 @@ TIMEOUTS: Final = Timeouts(check_interval_s=1.0, warning_s=5.0, kill_s=40.0, sta
 A healthy worker reports at least once a second. The peers of a silent worker report the failure
 after 30 s of failed connection attempts, or after at least 42 s on an established connection.
 """
+
+
+def unresponsive_s(member: PoolMember) -> float:
+    """How long a running worker has been silent; 0 unless that is long enough for a warning."""
+    if member.worker.exited or not member.address:
+        return 0.0
+    silent_s = member.worker.silent_s
+    return silent_s if silent_s >= TIMEOUTS.warning_s else 0.0
 
 
 def serve_if_agent(options: WorkerOptions) -> None:

@@ -13,17 +13,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
-from laminar.batch.request.distributed_input import (
-    DaskFrame,
-    RayDataset,
-    engine_of,
-    is_instance,
-    staged_blocks,
-)
+from laminar.batch.request.distributed_input import DaskFrame, RayDataset, engine_of, staged_blocks
 from laminar.batch.request.options import Name, ReadOptions, column_names
 from laminar.batch.request.spec import NamedInput
 from laminar.errors import ArgumentError, ConfigError
 from laminar.io.input_options import InputOptions
+from laminar.support.libraries import is_instance
 from laminar.support.paths import expanded, user_path
 
 STREAM: Final = "the data"

@@ -1,7 +1,8 @@
-"""Constants and folder checks that batch workers share with the workers of ``laminar shuffle``."""
+"""The set-up and folder checks that batch workers share with those of ``laminar shuffle``."""
 
 from __future__ import annotations
 
+import logging
 import os
 import platform
 from collections.abc import Callable, Sequence
@@ -9,7 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 
+import pyarrow as pa
+
 from laminar.errors import OutputError, SpillError
+from laminar.hosting.host import raise_file_limit
 from laminar.support.access import make_own_folder
 from laminar.support.option_names import spell
 
@@ -22,6 +26,16 @@ HEAP_BLOCK_BYTES = 8 << 20
 glibc then reuses smaller blocks instead of unmapping them: see M_MMAP_THRESHOLD in mallopt(3). That
 saves the page faults of numpy's temporary arrays.
 """
+
+
+def set_up_process() -> None:
+    """Configure the threads, the open files, the heap and the logs of a worker process."""
+    pa.set_cpu_count(1)
+    pa.set_io_thread_count(2)
+    raise_file_limit()
+    bytes(HEAP_BLOCK_BYTES)
+    # The driver shows this process's logs, and reports lost workers and failing links itself.
+    logging.getLogger("laminar").setLevel(logging.ERROR)
 
 
 def check_shared(folder: Path) -> None:

@@ -7,7 +7,6 @@ process exits at once when the driver closes its standard input.
 
 from __future__ import annotations
 
-import logging
 import os
 import shutil
 import signal
@@ -29,7 +28,7 @@ from laminar.batch import protocol
 from laminar.batch.protocol import Draining, Failed, FromWorker, LinkFailure, Ready
 from laminar.batch.summary import report_interval_min_s
 from laminar.batch.worker.attempt import Resources
-from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES
+from laminar.batch.worker.environment import FRAME_BYTES_MAX, set_up_process
 from laminar.batch.worker.executor import Executor
 from laminar.batch.worker.process_memory import rss_bytes
 from laminar.batch.worker.script_code import share_script_with_forks
@@ -38,7 +37,6 @@ from laminar.blocking.node import BlockingNode, connect
 from laminar.cluster.memory import InMemoryKv
 from laminar.config.shuffle import NETWORK_MEMORY_BYTES, ShuffleConfig
 from laminar.errors import SpillError
-from laminar.hosting.host import raise_file_limit
 from laminar.hosting.links.network import WorkerNetwork
 from laminar.hosting.links.reports import report_links
 from laminar.hosting.pipes import DriverPipes, exit_now
@@ -198,11 +196,7 @@ class _Process:
 
 def main(name: str, threads: int, limit_bytes: int) -> NoReturn:
     """Speak :mod:`laminar.batch.protocol` on the standard input and output."""
-    pa.set_cpu_count(1)
-    pa.set_io_thread_count(2)
-    raise_file_limit()
-    bytes(HEAP_BLOCK_BYTES)  # freeing this block makes glibc reuse smaller ones
-    logging.getLogger("laminar").setLevel(logging.ERROR)  # the driver reports links and stalls
+    set_up_process()
     anyio.run(anyio.sleep, 0)  # imports the event loop before the driver waits for this worker
     pipes = DriverPipes()
     process = _Process(pipes, limit_bytes)

@@ -10,19 +10,18 @@ import secrets
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 
 import anyio.to_thread
 
 from laminar.batch.output.publisher import publish
-from laminar.batch.output.resume_checks import starting_over
+from laminar.batch.output.resume_checks import with_restarts
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.summary import OnProgress, Summary
-from laminar.errors import ColumnTypeError, ResumeError
+from laminar.errors import ResumeError
 from laminar.hosting.host import Host
 from laminar.hosting.local import LocalHost
 from laminar.io.commit.output import Output, open_output
@@ -49,17 +48,8 @@ async def run_job(
         monitor.begin(spec)
     try:
         async with host or LocalHost(spec.workers) as host:
-            warnings: list[str] = []
-            attempt = partial(_attempt, spec, on_progress, monitor, host, started, warnings)
-            try:
-                try:
-                    return await attempt(whole_csv=False)
-                except ResumeError as error:  # the output has discarded that work
-                    warnings.append(starting_over(error))
-                return await attempt(whole_csv=False)
-            except ColumnTypeError as misled:  # misled by a sample
-                summary = await attempt(whole_csv=True)
-                return replace(summary, notes=(*summary.notes, f"read twice: {misled}"))
+            attempt = partial(_attempt, spec, on_progress, monitor, host, started)
+            return await with_restarts(attempt)
     except BaseExceptionGroup as group:
         raise_most_relevant(group)
 
@@ -71,7 +61,6 @@ async def _attempt(
     host: Host,
     started: float,
     warnings: Sequence[str],
-    *,
     whole_csv: bool,
 ) -> Summary:
     run_id = secrets.token_hex(4)

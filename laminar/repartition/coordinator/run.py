@@ -14,6 +14,7 @@ from laminar.batch.events import log_new_events
 from laminar.batch.planner.request import PlanRequest
 from laminar.batch.planner.skew import skew_notes
 from laminar.batch.report.monitor import Monitor
+from laminar.batch.request.hosts import unresponsive_s
 from laminar.batch.summary import OnProgress, Snapshot, Summary, WorkerProgress
 from laminar.errors import JobError, RemoteError, ResumeError
 from laminar.hosting.supervisor import Exited, Unresponsive
@@ -325,7 +326,7 @@ class Run:
             files=plan.files if plan else 0,
             workers=tuple(self._progress),
             pids=tuple(member.process.pid for member in self._pool.slots),
-            silent_s=tuple(member.unresponsive_s for member in self._pool.slots),
+            silent_s=tuple(map(unresponsive_s, self._pool.slots)),
             lost=tuple(self._losses.progress),
             losses=tuple(self._losses.messages),
             rows_saved=self._checkpoints.rows,

@@ -43,12 +43,6 @@ class Member(PoolMember):
         self.incarnation = incarnation
         """The processes of a slot are numbered from 1."""
 
-    @property
-    def unresponsive_s(self) -> float:
-        """Seconds since its last message if that is long enough to show, and otherwise 0."""
-        silent_s = self.worker.silent_s
-        return silent_s if self.address and silent_s >= TIMEOUTS.warning_s else 0.0
-
     async def send(self, message: ToWorker) -> None:
         """Send a message; it is dropped if the worker has exited, which is reported as an event."""
         await self.process.write(encode_frame(encode(message)))

@@ -6,7 +6,6 @@ speaks :mod:`laminar.repartition.protocol` on its standard input and output.
 
 from __future__ import annotations
 
-import logging
 import sys
 import threading
 import traceback
@@ -22,10 +21,9 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.worker.environment import FRAME_BYTES_MAX, HEAP_BLOCK_BYTES, check_shared
+from laminar.batch.worker.environment import FRAME_BYTES_MAX, check_shared, set_up_process
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, InputError, LaminarError, ResumeError, WorkerError
-from laminar.hosting.host import raise_file_limit
 from laminar.hosting.links.reports import report_links
 from laminar.hosting.pipes import DriverPipes, exit_now
 from laminar.io.memory_budget import Budget, divide
@@ -189,11 +187,6 @@ def fail(error: BaseException, pipes: DriverPipes) -> NoReturn:
 
 def main() -> None:
     """The entry point; the arguments come from :mod:`.worker_slots`."""
-    pa.set_cpu_count(1)
-    pa.set_io_thread_count(2)
-    # The driver shows this process's logs, and reports lost workers and failing links itself.
-    logging.getLogger("laminar").setLevel(logging.ERROR)
-    raise_file_limit()
-    bytes(HEAP_BLOCK_BYTES)
+    set_up_process()
     number, workers, memory_limit_bytes = (int(text) for text in sys.argv[1:])
     anyio.run(serve, number, divide(memory_limit_bytes, workers))
