@@ -125,6 +125,7 @@ def run_shuffle(
     """
     for flag in options.keys() & {"append", "overwrite", "replace_rows", "union_by_name"}:
         options[flag] = bool(options[flag])  # the workers decode no other truth value
+    resume = normalized_resume(resume)
     writing, placing = option_group(WriteOptions, options), option_group(WorkerOptions, options)
     reading = option_group(ReadOptions, options)
     monitor = Monitor("shuffle", option_group(ReportOptions, options), options.get("on_progress"))
@@ -138,9 +139,7 @@ def run_shuffle(
         serve_if_agent(placing)
     with monitor, ExitStack() as stack:
         source = with_own_options(NamedInput("", input_names(data), (), InputOptions()), reading)
-        out = out_or_default(
-            out, writing.output_options(), [source], resume=normalized_resume(resume)
-        )
+        out = out_or_default(out, writing.output_options(), [source], resume=resume)
         sources = source.sources
         if engine_of(data):
             if resume:
@@ -166,7 +165,7 @@ def run_shuffle(
             hash=hash,
             sizing=sizing,
             **(host.size if host else sizing.on_this_machine())._asdict(),
-            resume=normalized_resume(resume),
+            resume=resume,
             save_every_s=save_every_s,
             process=placing.process,
         )
@@ -177,7 +176,9 @@ def run_shuffle(
         if host is None:
             spec = spec.fitted_to_input()
         if dry_run:
-            return _preview(spec)
+            from laminar.repartition.planner.preview import preview  # loads Arrow
+
+            return preview(spec)
         machines = host or LocalHost(spec.workers, placing.network)
         if isinstance(machines, LocalHost) and not resume:  # which may need other workers
             arguments = partial(worker_arguments, spec.workers, spec.memory_limit_bytes)
@@ -189,11 +190,3 @@ def run_shuffle(
 
         summary = run_in_thread(partial(run_job, spec, monitor.on_progress, machines, monitor))
         return log_notes(monitor.finished(summary), monitor.snapshot.losses)
-
-
-def _preview(spec: JobSpec) -> Preview:
-    from laminar.repartition.planner.preview import (
-        preview,  # loads Arrow, which a run leaves to workers
-    )
-
-    return preview(spec)

@@ -197,11 +197,12 @@ class Scheduler:
         self._queue = deque(split for split in range(splits) if self._owed[split])
         """Each owed split is here once, or in ``_parked`` if no worker owed it is present."""
         self._parked: list[int] = []
-        self._reads: dict[int, tuple[int, Read, set[int]]] = {}
+        self._in_flight: dict[int, tuple[int, Read, set[int]]] = {}
         """By read number: the reader, the read, and the receivers that are still waiting."""
         self._recalled: set[int] = set()
         """The reads in flight that were recalled from their reader."""
-        self._next = 0
+        self.reads = 0
+        """The number of reads issued so far, which is the number of the next one."""
         self._losses_by_split = [0] * splits
         """By split: the number of workers lost while reading it."""
         self.rows = dict(rows)
@@ -211,11 +212,6 @@ class Scheduler:
     def done(self) -> bool:
         """Whether all files are finished."""
         return all(worker.finished for worker in self._workers)
-
-    @property
-    def reads(self) -> int:
-        """The number of reads issued so far, which is the number of the next one."""
-        return self._next
 
     def owes(self, split: int) -> bool:
         """Whether any worker is still owed rows of ``split``."""
@@ -239,7 +235,7 @@ class Scheduler:
         """Worker ``by`` has received these reads; ``whole`` has the total rows by read number."""
         received = self._workers[by].received
         for number, rows in whole.items():
-            split = self._reads[number][1].split
+            split = self._in_flight[number][1].split
             self.rows[split] = rows
             self._settle(number, by)
             received.whole[split] = True
@@ -265,8 +261,8 @@ class Scheduler:
             return []
         worker.straggles = bool(others)
         worker.reading.clear()
-        self._recalled |= {number for number, (by, *_) in self._reads.items() if by == slow}
-        return [(by, Recall(slow, self._next)) for by in self._live_workers()]
+        self._recalled |= {number for number, (by, *_) in self._in_flight.items() if by == slow}
+        return [(by, Recall(slow, self.reads)) for by in self._live_workers()]
 
     # -- losses ---------------------------------------------------------------------------
 
@@ -275,7 +271,7 @@ class Scheduler:
         worker = self._workers[lost]
         worker.state, worker.losses = _State.ABSENT, worker.losses + (not with_machine)
         worker.machine_losses += with_machine
-        for number in list(self._reads):
+        for number in list(self._in_flight):
             self._settle(number, lost)
         again = {read.split for read in worker.reading}
         for suspect in () if with_machine else (read.split for read in self.reading(lost)):
@@ -287,17 +283,14 @@ class Scheduler:
         worker.reading.clear()
         if not worker.finished:
             had, worker.received = worker.received, worker.saved.copy()
-            worker.pending_checkpoint, worker.checkpoint_requested, worker.finishing = (
-                None,
-                False,
-                False,
-            )
+            worker.pending_checkpoint = None
+            worker.checkpoint_requested = worker.finishing = False
             for split, whole in enumerate(worker.received.whole):
                 if not whole:
                     self._owe(split, lost)
                     if had.whole[split] or split in had.partly:
                         again.add(split)
-        orders: list[Order] = [(by, Forget(lost, self._next)) for by in self._live_workers()]
+        orders: list[Order] = [(by, Forget(lost, self.reads)) for by in self._live_workers()]
         if not self.done:
             orders.append((lost, Replace(frozenset(again))))
         for other in self._workers:
@@ -309,7 +302,7 @@ class Scheduler:
         counts = dict(partly)
         missing = [
             (other, read.split)
-            for other, (reader, read, waiting) in self._reads.items()
+            for other, (reader, read, waiting) in self._in_flight.items()
             if reader == lost and other < reads and by in waiting
         ]
         for other, split in missing:
@@ -356,18 +349,14 @@ class Scheduler:
         worker = self._workers[by]
         worker.pending_checkpoint = worker.received.copy()
         for number, counts in partly:
-            worker.pending_checkpoint.add(self._reads[number][1].split, counts)
+            worker.pending_checkpoint.add(self._in_flight[number][1].split, counts)
 
     def checkpoint_completed(self, by: int) -> None:
         """Worker ``by`` has completed its checkpoint."""
         worker = self._workers[by]
         if worker.pending_checkpoint is not None:
-            worker.machine_losses = 0
-            worker.saved, worker.pending_checkpoint, worker.losses = (
-                worker.pending_checkpoint,
-                None,
-                0,
-            )
+            worker.saved, worker.pending_checkpoint = worker.pending_checkpoint, None
+            worker.losses = worker.machine_losses = 0
         worker.checkpoint_requested = False
 
     def finished(self, by: int) -> None:
@@ -401,10 +390,10 @@ class Scheduler:
 
     def _settle(self, number: int, by: int) -> None:
         """Record that worker ``by`` receives no more rows of read ``number``."""
-        waiting = self._reads[number][2]
+        waiting = self._in_flight[number][2]
         waiting.discard(by)
         if not waiting:
-            del self._reads[number]
+            del self._in_flight[number]
             self._recalled.discard(number)
 
     def _owe(self, split: int, to: int) -> None:
@@ -433,7 +422,7 @@ class Scheduler:
                 if read is None:
                     continue
                 worker.reading.append(read)
-                self._reads[read.number] = by, read, set(read.to)
+                self._in_flight[read.number] = by, read, set(read.to)
                 yield by, read
 
     def _take(self, present: Sequence[int], reader: _SlotState) -> Read | None:
@@ -454,8 +443,8 @@ class Scheduler:
                 skip: dict[int, int] = {}
                 for number in to:
                     skip |= self._workers[number].received.partly.get(split, {})
-                self._next += 1
-                return Read(self._next - 1, split, to, skip)
+                self.reads += 1
+                return Read(self.reads - 1, split, to, skip)
         return None
 
     def _is_suspect(self, split: int) -> bool:
@@ -474,10 +463,7 @@ class Scheduler:
     def _finish(self, by: int) -> Iterator[Order]:
         """Have a worker finish if it has all rows."""
         worker = self._workers[by]
-        if (
-            worker.state is _State.PRESENT
-            and not worker.finishing
-            and 0 not in worker.received.whole
-        ):
+        has_all_rows = 0 not in worker.received.whole
+        if worker.state is _State.PRESENT and has_all_rows and not worker.finishing:
             worker.finishing = True
             yield by, Finish()

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from laminar.batch.summary import WorkerProgress
 from laminar.errors import NAMED_MAX, WorkerError
 from laminar.io.read.plan import Split
+from laminar.support.units import plural
 
 
 class Losses:
@@ -73,6 +74,6 @@ class Losses:
         workers = "a worker was" if self.count == 1 else f"{self.count} workers were"
         if not self._splits_again:
             return (f"{workers} lost and replaced; nothing was read again",)
-        splits = "1 split" if self._splits_again == 1 else f"{self._splits_again} splits"
+        splits = plural(self._splits_again, "split")
         rows = f" ({self.rows_again:,} rows)" if self.rows_again else ""
         return (f"{workers} lost and replaced; recovery reread {splits}{rows}",)

@@ -22,6 +22,7 @@ from laminar.io.commit.output import Output
 from laminar.io.location import display_name
 from laminar.io.read.plan import Plan, Split, pack
 from laminar.io.target import File
+from laminar.repartition import protocol
 from laminar.repartition.coordinator.checkpoints import ResumeCheckpoints
 from laminar.repartition.coordinator.loss_summary import Losses
 from laminar.repartition.coordinator.preparation import Preparation
@@ -30,25 +31,17 @@ from laminar.repartition.coordinator.stragglers import Stragglers
 from laminar.repartition.coordinator.worker_slots import Member, ShufflePool, SlotEvent
 from laminar.repartition.manifest import Manifest
 from laminar.repartition.placement import owned
-from laminar.repartition.protocol import (
-    Assignment,
-    CheckpointCompleted,
-    CheckpointStarted,
-    Done,
-    Failure,
-    Finished,
-    Forgot,
-    LinkFailing,
-    Notice,
-    Readmitted,
-    Ready,
+from laminar.repartition.protocol import Assignment, CheckpointCompleted, Done, Finished, Work
+from laminar.repartition.scheduler import (
+    Counts,
+    Finish,
+    GiveUp,
+    Order,
+    Read,
     Received,
-    Unreachable,
-    Work,
-    error_of,
+    Replace,
+    Scheduler,
 )
-from laminar.repartition.scheduler import Counts, Finish, GiveUp, Order, Read, Replace, Scheduler
-from laminar.repartition.scheduler import Received as Saved
 from laminar.repartition.seeded.numbering import in_path_order
 
 
@@ -106,9 +99,8 @@ class Run:
         """Run the job until every worker has finished its files."""
         self._plan = plan
         self._packs = list(pack(plan.splits, self._request.readers))
-        self._stragglers = Stragglers(
-            [sum(split.size_bytes for split in pack) for pack in self._packs]
-        )
+        sizes_bytes = [sum(split.size_bytes for split in pack) for pack in self._packs]
+        self._stragglers = Stragglers(sizes_bytes)
         if self._before is not None:
             self._before.check_plan(plan)
             await self._delete_begun(range(self._spec.partitions))
@@ -128,7 +120,7 @@ class Run:
         await self._carry_out(scheduler.begin())
         while not scheduler.done:
             member, message = await self._pool.receive()
-            if isinstance(message, Ready):
+            if isinstance(message, protocol.Ready):
                 member.address = message.address
                 await member.send(self._assignment(member, plan, self._begun(), scheduler.reads))
             await self._carry_out(self._take(scheduler, member, message))
@@ -139,7 +131,9 @@ class Run:
             await self._delete_begun(range(self._spec.partitions))
         self._check_counts(plan, scheduler)
 
-    def _scheduler(self, plan: Plan, saved: Sequence[Saved], rows: Mapping[int, int]) -> Scheduler:
+    def _scheduler(
+        self, plan: Plan, saved: Sequence[Received], rows: Mapping[int, int]
+    ) -> Scheduler:
         absent = [member.number for member in self._pool.slots if not member.address]
         workers = self._spec.workers
         return Scheduler(len(self._packs), workers, saved, rows, absent, plan.layout.readers)
@@ -211,13 +205,13 @@ class Run:
                 self.files |= {file.name: file for file in files}
                 self._samples.append((message.sampled_rows, message.sampled_keys))
                 scheduler.finished(by)
-            case Failure(kind=RemoteError.__name__):
+            case protocol.Failure(kind=RemoteError.__name__):
                 member.process.kill(f"failed: {message.message}")
-            case Failure():
-                raise error_of(message, member.name)
-            case LinkFailing() | Unreachable():
+            case protocol.Failure():
+                raise protocol.error_of(message, member.name)
+            case protocol.LinkFailing() | protocol.Unreachable():
                 self._pool.link_failed(member, message)
-            case Notice(text):
+            case protocol.Notice(text):
                 self.warn(text)
             case Unresponsive():
                 self.show()
@@ -225,7 +219,7 @@ class Run:
                 self._losses.add(reason, self._progress[by])
                 self._progress[by] = None
                 return scheduler.lost(by, with_machine=member.process.is_machine_lost)
-            case Ready(address):
+            case protocol.Ready(address):
                 return scheduler.joined(by, member.incarnation, address)
             case _:
                 return _orders(scheduler, by, message)
@@ -266,18 +260,15 @@ class Run:
                 self._stages.read_assigned(number, order, self._seconds)
                 await self._pool.slots[number].send(self._work(order))
             elif isinstance(order, Replace):
-                self._losses.replaced(
-                    sum(len(self._packs[pack_index]) for pack_index in order.again)
-                )
+                self._losses.replaced(sum(len(self._packs[again]) for again in order.again))
                 spread = self._plan.layout.spread if self._plan else ()
                 partitions = set(owned(number, self._spec.partitions, self._spec.workers))
                 await self._delete_begun(partitions.difference(spread))
                 self.show("shuffling")
                 await self._pool.start(number)
             elif isinstance(order, GiveUp):
-                raise self._losses.too_many_losses(
-                    () if order.split is None else self._packs[order.split]
-                )
+                suspects = () if order.split is None else self._packs[order.split]
+                raise self._losses.too_many_losses(suspects)
             else:
                 if isinstance(order, Finish):
                     self._stages.finishing(number, self._seconds)
@@ -376,12 +367,12 @@ def _orders(scheduler: Scheduler, by: int, message: SlotEvent) -> Iterable[Order
     match message:
         case Done(read):
             return scheduler.read(by, read)
-        case Received(whole):
+        case protocol.Received(whole):
             return scheduler.received(by, whole)
-        case Forgot(lost, reads, partly):
+        case protocol.Forgot(lost, reads, partly):
             return scheduler.forgot(by, lost, reads, partly)
-        case Readmitted(back, incarnation):
+        case protocol.Readmitted(back, incarnation):
             return scheduler.readmitted(by, back, incarnation)
-        case CheckpointStarted(partly):
+        case protocol.CheckpointStarted(partly):
             scheduler.checkpoint_started(by, partly)
     return ()

@@ -65,6 +65,7 @@ class ShardSink:
         self.rows_written = 0
         self._number = number
         self._job = job
+        self._own_shards = owned(number, job.spec.partitions, job.spec.workers)
         self._files = files
         self._on_finished = on_finished
         # The threads that write take a quarter of the memory for held and encoded rows.
@@ -135,10 +136,6 @@ class ShardSink:
                 tasks.start_soon(write_shards)
         await anyio.to_thread.run_sync(self._buckets.close)  # a replacement may need the disk
         return ()
-
-    @property
-    def _own_shards(self) -> range:
-        return owned(self._number, self._job.spec.partitions, self._job.spec.workers)
 
     async def _report_closed(self) -> None:
         async with self._reporting:

@@ -144,16 +144,12 @@ class Fabric:
     def traffic(self) -> tuple[int, int, dict[int, float]]:
         """Bytes sent as on the wire and before encoding, and seconds of backpressure by peer."""
         peers = self._sender.statistics().peers
-        return (
-            sum(link.bytes_sent for link in peers.values()),
-            sum(link.bytes_unencoded for link in peers.values()),
-            {
-                self._numbers[node]: round(
-                    sum(channel.blocked_s for channel in link.channels.values()), 2
-                )
-                for node, link in peers.items()
-            },
-        )
+        waited_s = {
+            self._numbers[node]: round(sum(each.blocked_s for each in link.channels.values()), 2)
+            for node, link in peers.items()
+        }
+        sent = sum(link.bytes_sent for link in peers.values())
+        return sent, sum(link.bytes_unencoded for link in peers.values()), waited_s
 
 
 def node_name(worker: int) -> NodeId:

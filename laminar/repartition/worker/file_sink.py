@@ -49,7 +49,9 @@ class FileSink:
         self._budget = budget
         self._files = files
         self._shared = shared
-        self._partitions = len(owned(number, job.spec.partitions, job.spec.workers)) + len(shared)
+        own = owned(number, job.spec.partitions, job.spec.workers)
+        self._partitions = len(own) + len(shared)
+        self._unshared = set(own).difference(job.layout.spread)
         self._holding = Holding(budget.holding_bytes)
         self._rows_seen = self._bytes_seen = 0
         self._encoding = encoding_of(job.spec, job.layout)
@@ -88,9 +90,7 @@ class FileSink:
 
     def partition_rows(self, received: Counts) -> Counts:
         """The rows of each partition, given those ``received`` by partition and share."""
-        job = self._job
-        own = set(owned(self._number, job.spec.partitions, job.spec.workers))
-        rows = Counter({number: job.begun.get(number, 0) for number in own - {*job.layout.spread}})
+        rows = Counter({number: self._job.begun.get(number, 0) for number in self._unshared})
         for number, count in received.items():
             rows[self._shared.get(number, number)] += count
         return rows
@@ -145,12 +145,10 @@ class FileSink:
     async def finish(self) -> tuple[File, ...]:
         """Write the remaining rows, and an empty file for each partition without any."""
         self._finishing = True
-        spec = self._job.spec
         async with self._closing:
             await self._write(self._holding.rest(), last=True)
             outputs = await self._flusher.take_outputs()
-            own = set(owned(self._number, spec.partitions, spec.workers))
-            for partition in own.difference(self._job.layout.spread, outputs, self._begun):
+            for partition in self._unshared.difference(outputs, self._begun):
                 outputs[partition] = self._open_output(partition)
             return await self._close(outputs)
 
@@ -169,14 +167,12 @@ class FileSink:
     def _name(self, partition: int) -> str:
         """The name of the current file, unique across processes and generations."""
         job, incarnation = self._job, self._job.incarnations[self._number]
-        later = (
-            f"{incarnation:02x}{self._generation:04x}"
-            if incarnation > 1 or self._generation
-            else ""
-        )
+        later = f"{incarnation:02x}{self._generation:04x}"
         if partition in self._shared:
             partition = self._shared[partition]
-            later = f"{incarnation:02x}{self._generation:04x}{self._number:02x}"
+            later += f"{self._number:02x}"
+        elif incarnation == 1 and not self._generation:
+            later = ""
         return part_name(partition, job.run_id + later, job.spec.output_format, job.spec.hash)
 
     def _new_writer_budget(self) -> WriterBudget:

@@ -11,7 +11,7 @@ import threading
 import traceback
 from functools import partial
 from pathlib import Path
-from typing import NoReturn
+from typing import Final, NoReturn
 
 import anyio
 import anyio.to_thread
@@ -21,7 +21,10 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 
 from laminar.batch.planner.planning import make_plan
 from laminar.batch.planner.request import PlanRequest
+from laminar.batch.planner.row_count import count_rows
+from laminar.batch.summary import WorkerProgress
 from laminar.batch.worker.environment import FRAME_BYTES_MAX, check_shared, set_up_process
+from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError, InputError, LaminarError, ResumeError, WorkerError
 from laminar.hosting.links.reports import report_links
@@ -35,6 +38,7 @@ from laminar.repartition.protocol import (
     AnyMessage,
     Assignment,
     Count,
+    Counted,
     FromWorker,
     Identity,
     LinkFailing,
@@ -46,13 +50,14 @@ from laminar.repartition.protocol import (
     encode,
     failure_of,
 )
-from laminar.repartition.seeded.counting import RowCounter
 from laminar.repartition.worker.fabric import node_name, worker_number
 from laminar.repartition.worker.tasks import ShuffleWorker
 from laminar.shuffle.receiver import ShuffleReceiver
 from laminar.shuffle.sender import ShuffleSender
 from laminar.storage.cloud.retries import forward_warnings, mark_reached
 from laminar.support.error_groups import root_cause
+
+REPORT_INTERVAL_S: Final = 0.5
 
 
 def shuffle_config(key: str, budget: Budget) -> ShuffleConfig:
@@ -65,14 +70,6 @@ def shuffle_config(key: str, budget: Budget) -> ShuffleConfig:
         coalesce_bytes=min(ShuffleConfig().coalesce_bytes, budget.frame_bytes),
         max_frame_bytes=FRAME_BYTES_MAX,
     )
-
-
-def read_identity(pipes: DriverPipes) -> Identity:
-    """Read the coordinator's first message."""
-    message = decode(pipes.receive())
-    if not isinstance(message, Identity):
-        raise WorkerError(f"{type(message).__name__} before Identity")
-    return message
 
 
 def write_message(pipes: DriverPipes, message: FromWorker) -> None:
@@ -107,7 +104,9 @@ async def serve(number: int, budget: Budget) -> None:
     try:
         # Blocking is safe: nothing else runs yet. Slow imports are complete before the reply.
         network = pipes.read_network()
-        identity = read_identity(pipes)
+        identity = decode(pipes.receive())
+        if not isinstance(identity, Identity):
+            raise WorkerError(f"{type(identity).__name__} before Identity")
         node, incarnation = node_name(number), identity.incarnation
         config = network.configure(shuffle_config(network.key, budget))
         async with (
@@ -131,6 +130,23 @@ async def serve(number: int, budget: Budget) -> None:
         fail(error, pipes)
 
 
+async def count_pack(
+    job: StartCounting, order: Count, limiter: anyio.CapacityLimiter, pipes: DriverPipes
+) -> None:
+    """Count the rows of some splits in a thread, and answer. Raises ``InputError``."""
+    count = partial(count_rows, job.spec, job.layout, order.splits)
+    rows = await anyio.to_thread.run_sync(count, limiter=limiter, abandon_on_cancel=True)
+    write_message(pipes, Counted(order.pack, rows))
+
+
+async def report_counting(pipes: DriverPipes) -> None:
+    """Show the coordinator that this worker is alive, until the task is cancelled."""
+    while True:
+        progress = WorkerProgress("counting", 0, 0, 0, 0, 0, rss_bytes(), peak_rss_bytes())
+        write_message(pipes, progress)
+        await anyio.sleep(REPORT_INTERVAL_S)
+
+
 async def work(
     number: int,
     sender: ShuffleSender,
@@ -146,10 +162,10 @@ async def work(
                 mark_reached(str(message.place))  # if it cannot be reached, the driver ends the job
                 send(Planned(await anyio.to_thread.run_sync(plan_for, message)))
             elif isinstance(message, StartCounting):
-                counter = RowCounter(message, send)
-                counting.start_soon(counter.report)
+                counted_job, limiter = message, anyio.CapacityLimiter(message.layout.readers)
+                counting.start_soon(report_counting, pipes)
             elif isinstance(message, Count):
-                counting.start_soon(counter.count, message)
+                counting.start_soon(count_pack, counted_job, message, limiter, pipes)
         job = message
         counting.cancel_scope.cancel()
     if isinstance(job.place, Path):

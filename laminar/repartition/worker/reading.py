@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 from threading import Lock
@@ -82,37 +83,30 @@ class RunningRead:
         return Done(self.work.read.number, self.rows, self.size_bytes, self.clock.times)
 
 
+@dataclass(frozen=True, slots=True)
 class ReadThread:
     """Executes one read at a time for worker ``number``; ``read_split`` is for it alone."""
 
-    def __init__(
-        self,
-        number: int,
-        routes: Routes,
-        read_split: ReadSplit,
-        step_bytes: int,
-        totals: ReadTotals,
-    ) -> None:
-        self._number = number
-        self._routes = routes
-        self._read_split = read_split
-        self._step_bytes = step_bytes
-        self._totals = totals
+    number: int
+    routes: Routes
+    read_split: ReadSplit
+    step_bytes: int
+    totals: ReadTotals
 
     def steps(self, read: RunningRead, receivers: Collection[int]) -> Iterator[Step]:
         """What to deliver for each batch, and then the ends; ``receivers`` may shrink meanwhile."""
         work = read.work
-        router, number = Router(self._routes, work.read, self._number), work.read.number
+        router, number = Router(self.routes, work.read, self.number), work.read.number
         delivered = Counter[int]()
         batches = self._collected(self._batches(work.splits, read.ahead))
-        if isinstance(self._routes.partitioner, RandomPartitioner):
-            batches = self._routes.partitioner.with_positions(work, batches)
+        if isinstance(self.routes.partitioner, RandomPartitioner):
+            batches = self.routes.partitioner.with_positions(work, batches)
         for batch in batches:
             read.rows += batch.num_rows
             read.size_bytes += size_of(batch)
             step: Step = []
             for part in router.split(batch, receivers):
-                deliver = local_rows if part.owner == self._number else encode_rows
+                deliver = local_rows if part.owner == self.number else encode_rows
                 first = not delivered[part.owner]
                 step.append((part.owner, deliver(part, number, first=first)))
                 delivered[part.owner] += part.rows.num_rows
@@ -123,23 +117,23 @@ class ReadThread:
 
     def _collected(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """``batches`` in steps that are large enough for their number of partitions."""
-        partitions = self._routes.partitioner.vnode_count
+        partitions = self.routes.partitioner.vnode_count
         has_many = partitions >= MANY_PARTITIONS
         step_rows = partitions * (RUN_ROWS if has_many else SHORT_RUN_ROWS)
         for schema, same in groupby(batches, attrgetter("schema")):
             # With few partitions, dictionaries stay apart: each part would get all long values.
             concatenator = Concatenator(schema, UNIFIED_BYTES_MAX if has_many else 0)
-            yield from Collector(concatenator, self._step_bytes).steps(same, step_rows)
+            yield from Collector(concatenator, self.step_bytes).steps(same, step_rows)
 
     def _batches(self, splits: Sequence[Split], ahead: ReadAhead) -> Iterator[pa.RecordBatch]:
         for run in runs_of(splits):
             remaining = size = float(sum(split.size_bytes for split in run))
             rows = sum(split.rows or 0 for split in run) * all(split.rows for split in run)
-            for batch in self._read_split(*run, ahead=ahead):
+            for batch in self.read_split(*run, ahead=ahead):
                 share = size * batch.num_rows / rows if rows else 0.0
                 remaining -= share
-                self._totals.add(share, batch)
+                self.totals.add(share, batch)
                 ready = [batch]
                 del batch  # this frame must not keep the rows while they are sent
                 yield ready.pop()
-            self._totals.add(remaining)
+            self.totals.add(remaining)

@@ -101,13 +101,7 @@ class ShuffleWorker:
         ]
         self._read_ahead = readers[0].read_ahead
         self._threads = [
-            ReadThread(
-                number,
-                routes,
-                reader.batches,
-                budget.batch_bytes,
-                self._totals,
-            )
+            ReadThread(number, routes, reader.batches, budget.batch_bytes, self._totals)
             for reader in readers
         ]
         self._arrivals = Arrivals(job.since)
@@ -149,7 +143,9 @@ class ShuffleWorker:
                     fabric.forget(message.lost, message.reads)
                     self._forget(message.lost, message.reads)
                 elif isinstance(message, Recall):
-                    self._recall(message)
+                    if message.reader == self._number:
+                        self._reads.clear()
+                    self._forget(message.reader, message.reads)
                 elif isinstance(message, Readmit):
                     fabric.readmit(message.back, message.incarnation, message.address)
                     self._send(Readmitted(message.back, message.incarnation))
@@ -170,11 +166,6 @@ class ShuffleWorker:
 
     def _forget(self, sender: int, reads: int) -> None:
         self._send(Forgot(sender, reads, self._arrivals.forget(sender, reads)))
-
-    def _recall(self, order: Recall) -> None:
-        if order.reader == self._number:
-            self._reads.clear()
-        self._forget(order.reader, order.reads)
 
     async def _read(
         self, rank: int, works: MemoryObjectReceiveStream[RunningRead], fabric: Fabric
@@ -264,8 +255,7 @@ class ShuffleWorker:
         finished = Finished(files, *self._totals.sampled())
         self._finished = True
         self._count_rows()
-        self._send(self._progress(fabric))
-        self._send(finished)
+        self._send(self._progress(fabric), finished)
 
     async def _report(self, fabric: Fabric) -> None:
         workers = self._job.spec.workers

@@ -221,9 +221,9 @@ async def test_a_resumed_run_keeps_the_finished_shards_of_its_seed(spec, changes
 @pytest.mark.parametrize("change", ["+ 1", "// 2"])
 async def test_a_wrong_count_publishes_nothing(spec, change):
     hook = f"""
-from laminar.repartition.seeded import counting
-count = counting.count_rows
-counting.count_rows = lambda *arguments: count(*arguments) {change}
+from laminar.repartition.worker import process
+count = process.count_rows
+process.count_rows = lambda *arguments: count(*arguments) {change}
 """
     with worker_hook(hook), pytest.raises(InputError, match="since the rows were counted"):
         await run_job(spec)
