@@ -25,11 +25,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, is_dataclass
 from enum import EnumType
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from msgspec import Struct
 
 from laminar import errors
+from laminar.batch.driver.call_policy import RunningCall
 from laminar.batch.exchange.merge_plan import Ranging
 from laminar.batch.exchange.shares import Portion, Share
 from laminar.batch.report.stage_record import KeySample
@@ -73,17 +74,11 @@ class CallResult(Struct, frozen=True):
     """The digests of the task's inputs. An attempt that reads other rows cannot use it."""
 
 
-class RunningCall(Struct, frozen=True):
-    """A call of the user's code that has not returned."""
-
-    partition: int | None
-    """The partition that the call processes; None if the call is the whole task."""
-    seconds: float = 0.0
-    """How long the call has run, without the time to read its input and write its output."""
-    stack: str = ""
+class ToWorker(Struct, frozen=True):
+    """A command of the driver."""
 
 
-class Peers(Struct, frozen=True):
+class Peers(ToWorker, frozen=True):
     """The addresses of workers that have arrived, by node id; None for those that are gone."""
 
     addresses: Mapping[str, str | None]
@@ -109,7 +104,7 @@ class JobSettings:
     """A worker whose resident memory exceeds this size reports even its short calls."""
 
 
-class BeginJob(Struct, frozen=True):
+class BeginJob(ToWorker, frozen=True):
     """The messages up to :class:`EndJob` belong to this job."""
 
     job: int
@@ -118,7 +113,7 @@ class BeginJob(Struct, frozen=True):
     """The driver's working directory."""
 
 
-class DefineStage(Struct, frozen=True):
+class DefineStage(ToWorker, frozen=True):
     """Gives a worker the :class:`~laminar.batch.worker.attempt.Work` that a stage's tasks run."""
 
     stage: int
@@ -128,10 +123,10 @@ class DefineStage(Struct, frozen=True):
     keeps_thread: bool = False
     """Whether the tasks run in the one thread that a worker has for users' functions."""
     prefetches: bool = False
-    """Whether ``work`` is :class:`~laminar.batch.worker.attempt.Prefetching`."""
+    """Whether ``work`` has a ``prefetch`` method."""
 
 
-class DefinePlan(Struct, frozen=True):
+class DefinePlan(ToWorker, frozen=True):
     """Data that some tasks of a stage share. Only the workers that run one of them get it."""
 
     stage: int
@@ -139,7 +134,7 @@ class DefinePlan(Struct, frozen=True):
     plan: Any
 
 
-class Inputs(Struct, frozen=True):
+class Inputs(ToWorker, frozen=True):
     """The outputs that tasks read for ``source``, until another such message replaces them."""
 
     source: Input
@@ -150,7 +145,7 @@ class Inputs(Struct, frozen=True):
     """A digest of the rows; unchanged when outputs move, or are recomputed with the same rows."""
 
 
-class RunTask(Struct, frozen=True):
+class RunTask(ToWorker, frozen=True):
     """Start an attempt of a task, and pass ``argument`` to the stage's work."""
 
     attempt: int
@@ -163,36 +158,40 @@ class RunTask(Struct, frozen=True):
     """The results of earlier attempts, by partition."""
 
 
-class CancelTask(Struct, frozen=True):
+class CancelTask(ToWorker, frozen=True):
     """Stop an attempt. The worker still answers with :class:`Finished` or :class:`Failed`."""
 
     attempt: int
 
 
-class CopyOutput(Struct, frozen=True):
+class CopyOutput(ToWorker, frozen=True):
     """Fetch an output of another worker, and keep it."""
 
     copy: int
     output: ShuffleOutput
 
 
-class DropOutput(Struct, frozen=True):
+class DropOutput(ToWorker, frozen=True):
     """Free an output."""
 
     output: ShuffleOutput
 
 
-class EndJob(Struct, frozen=True):
+class EndJob(ToWorker, frozen=True):
     """Cancel the job's attempts, free its outputs, and send its last report."""
 
 
-class Ready(Struct, frozen=True):
+class FromWorker(Struct, frozen=True):
+    """A message of a worker."""
+
+
+class Ready(FromWorker, frozen=True):
     """The worker listens at this address."""
 
     address: str
 
 
-class Report(Struct, frozen=True):
+class Report(FromWorker, frozen=True):
     """The worker's totals in a job. Between jobs, the report is only a heartbeat."""
 
     job: int = 0
@@ -200,11 +199,11 @@ class Report(Struct, frozen=True):
     is_last: bool = False
 
 
-class Draining(Struct, frozen=True):
+class Draining(FromWorker, frozen=True):
     """The worker has received SIGTERM."""
 
 
-class LinkFailure(Struct, frozen=True):
+class LinkFailure(FromWorker, frozen=True):
     """The worker cannot reach ``peer``; see :func:`~laminar.hosting.links.reports.report_links`."""
 
     peer: str
@@ -212,14 +211,14 @@ class LinkFailure(Struct, frozen=True):
     lost: bool
 
 
-class Notice(Struct, frozen=True):
+class Notice(FromWorker, frozen=True):
     """A warning for the user."""
 
     job: int
     text: str
 
 
-class FilePiece(Struct, frozen=True):
+class FilePiece(FromWorker, frozen=True):
     """The next bytes of a file of the result, from a worker that does not share its folder."""
 
     job: int
@@ -227,7 +226,7 @@ class FilePiece(Struct, frozen=True):
     data: bytes
 
 
-class Retrying(Struct, frozen=True):
+class Retrying(FromWorker, frozen=True):
     """A call of the user's code has raised, and the attempt will repeat it after a pause."""
 
     attempt: int
@@ -236,7 +235,7 @@ class Retrying(Struct, frozen=True):
     error: str
 
 
-class Calling(Struct, frozen=True):
+class Calling(FromWorker, frozen=True):
     """The call of the user's code that an attempt is in, if any.
 
     A worker reports a long call periodically. If the job has a timeout, the worker also reports the
@@ -248,20 +247,20 @@ class Calling(Struct, frozen=True):
     rss_bytes: int = 0
 
 
-class CallsFinished(Struct, frozen=True):
+class CallsFinished(FromWorker, frozen=True):
     """Results that outlast their attempt, by partition."""
 
     attempt: int
     results: Mapping[int, CallResult]
 
 
-class Flushing(Struct, frozen=True):
+class Flushing(FromWorker, frozen=True):
     """An attempt has left its thread, and waits until its files are durable."""
 
     attempt: int
 
 
-class Finished(Struct, frozen=True):
+class Finished(FromWorker, frozen=True):
     """An attempt has ended with an output."""
 
     attempt: int
@@ -271,7 +270,7 @@ class Finished(Struct, frozen=True):
     sample: KeySample | None = None
 
 
-class Failed(Struct, frozen=True):
+class Failed(FromWorker, frozen=True):
     """An attempt has ended with an error. ``kind`` names a class in :mod:`laminar.errors`."""
 
     attempt: int
@@ -295,40 +294,11 @@ class Failed(Struct, frozen=True):
         return error
 
 
-class Copied(Struct, frozen=True):
+class Copied(FromWorker, frozen=True):
     """The answer to :class:`CopyOutput`; ``output`` is None if the copy has failed."""
 
     copy: int
     output: ShuffleOutput | None
-
-
-ToWorker: TypeAlias = (
-    Peers
-    | BeginJob
-    | DefineStage
-    | DefinePlan
-    | Inputs
-    | RunTask
-    | CancelTask
-    | CopyOutput
-    | DropOutput
-    | EndJob
-)
-FromWorker: TypeAlias = (
-    Ready
-    | Report
-    | Draining
-    | LinkFailure
-    | Notice
-    | FilePiece
-    | Calling
-    | Retrying
-    | CallsFinished
-    | Flushing
-    | Finished
-    | Failed
-    | Copied
-)
 
 
 class _ValueUnpickler(pickle.Unpickler):

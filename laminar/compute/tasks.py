@@ -85,7 +85,7 @@ class ReadWork:
     """About how many partitions a task of the function will take."""
 
     def prefetch(self, attempt: Attempt, splits: Sequence[Split]) -> ReadAhead:
-        """See :class:`~laminar.batch.worker.attempt.Prefetching`."""
+        """See :class:`~laminar.batch.worker.attempt.Work`."""
 
         def start() -> closing[ReadAhead]:
             source = FunctionInput(self.spec, self.input, self.hash, attempt.job.buffers())

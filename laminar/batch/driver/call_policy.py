@@ -11,7 +11,9 @@ import math
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterator
-from typing import Final, Protocol, TypeAlias
+from typing import Final, TypeAlias
+
+from msgspec import Struct
 
 from laminar.batch.scheduling.stages import TaskId
 from laminar.io.memory_budget import FIXED_PART_BYTES
@@ -45,15 +47,14 @@ def excessive_bytes(memory_limit_bytes: int) -> int:
     return MEMORY_FACTOR * memory_limit_bytes + FIXED_PART_BYTES
 
 
-class ReportedCall(Protocol):
-    """What the policy reads of ``protocol.RunningCall``, whose module a pure core cannot import."""
+class RunningCall(Struct, frozen=True):
+    """A call of the user's code that has not returned."""
 
-    @property
-    def partition(self) -> int | None: ...
-
-    @property
-    def seconds(self) -> float:
-        """The call's computing time, which excludes reading its input and writing its output."""
+    partition: int | None
+    """The partition that the call processes; None if the call is the whole task."""
+    seconds: float = 0.0
+    """How long the call has run, without the time to read its input and write its output."""
+    stack: str = ""
 
 
 class CallPolicy:
@@ -87,12 +88,12 @@ class CallPolicy:
         """Record the mean duration of the calls of a finished task."""
         bisect.insort(self._durations_s[task.stage], mean_call_s)
 
-    def has_timed_out(self, call: ReportedCall, silent_s: float) -> bool:
+    def has_timed_out(self, call: RunningCall, silent_s: float) -> bool:
         """Whether ``call``, as reported ``silent_s`` seconds ago, has reached the timeout."""
         unreported_s = max(0.0, silent_s - SILENT_GRACE_S)
         return call.seconds + unreported_s >= self.timeout_s
 
-    def warnings(self, task: TaskId, call: ReportedCall, rss_bytes: int) -> Iterator[str]:
+    def warnings(self, task: TaskId, call: RunningCall, rss_bytes: int) -> Iterator[str]:
         """Yield the new warnings about a running call, each to follow its name: "is slow: …"."""
         median_s = None
         slow_s = SLOW_WITHOUT_PEERS_S
@@ -109,14 +110,14 @@ class CallPolicy:
                 f"{size(limit_bytes)}: raise partitions or the limit"
             )
 
-    def _describe_slow_call(self, call: ReportedCall, median_s: float | None) -> str:
+    def _describe_slow_call(self, call: RunningCall, median_s: float | None) -> str:
         others = "none has finished" if median_s is None else f"most take {duration(median_s)}"
         text = f"is slow: it has run for {duration(call.seconds)}, and of the other calls {others}"
         if self.timeout_s == math.inf:
             text += "; task_timeout_s would end it"
         return text
 
-    def _admit_warning(self, task: TaskId, call: ReportedCall, cause: str) -> bool:
+    def _admit_warning(self, task: TaskId, call: RunningCall, cause: str) -> bool:
         """Count a warning; return False if it is a repetition, or the stage has had enough."""
         logged_calls = self._logged_calls[task.stage, cause]
         call_id = (task, call.partition)

@@ -18,10 +18,11 @@ from typing import Final
 import anyio
 
 from laminar.batch import protocol
+from laminar.batch.driver.call_policy import RunningCall
 from laminar.batch.driver.job import Job
 from laminar.batch.driver.members import Member, Members
 from laminar.batch.driver.task_inputs import TaskInputs
-from laminar.batch.protocol import Calling, CallsFinished, Failed, FromWorker, Output, RunningCall
+from laminar.batch.protocol import Calling, CallsFinished, Failed, FromWorker, Output
 from laminar.batch.scheduling import orders
 from laminar.batch.scheduling.scheduler import Scheduler
 from laminar.batch.scheduling.stages import TaskId
@@ -195,23 +196,20 @@ class Dispatcher:
     ) -> None:
         job = self.job
         task = self._task_of(message.attempt)
-        if isinstance(message, CallsFinished):
-            if job and task:
+        match message:
+            case CallsFinished() if job and task:
                 job.calls_finished(task, message.results)
-            return
-        if isinstance(message, protocol.Retrying):
-            if job and task:
+            case protocol.Retrying() if job and task:
                 job.progress.retries += 1
                 job.announce_retry(task, message.failures, message.backoff_s, message.error)
-            return
-        call = message.call
-        if call is None:  # the call has returned
-            member.calls.pop(message.attempt, None)
-            return
-        member.calls[message.attempt] = (call, anyio.current_time())
-        if job and task and job.stages[task.stage].function:
-            for warning in job.call_policy.warnings(task, call, message.rss_bytes):
-                job.announce(f"{job.call_name(task, call)} {warning}{_call_location(member, call)}")
+            case Calling(attempt, None):  # the call has returned
+                member.calls.pop(attempt, None)
+            case Calling(attempt, RunningCall() as call, rss_bytes):
+                member.calls[attempt] = (call, anyio.current_time())
+                if job and task and job.stages[task.stage].function:
+                    location = _call_location(member, call)
+                    for warning in job.call_policy.warnings(task, call, rss_bytes):
+                        job.announce(f"{job.call_name(task, call)} {warning}{location}")
 
     def end_hung_calls(self) -> None:
         """Kill each worker with a call that has timed out, because a thread cannot be stopped."""
@@ -293,7 +291,9 @@ class Dispatcher:
         for order in self.scheduler.orders(anyio.current_time()):
             if isinstance(order, orders.Complete):
                 if job:
-                    self._complete_stage(job, order)
+                    for task in job.stages[order.stage].spec.tasks:
+                        self._inputs.forget(task.inputs)
+                    job.stage_completed(order)
             elif isinstance(order, orders.GiveUp):
                 if job:
                     job.give_up(order)
@@ -308,18 +308,10 @@ class Dispatcher:
             names = ", ".join(list(self._excluded_names)[:NAMED_MAX])
             job.fail(self._disk_failure.error(f" (no worker has room left: {names})"))
 
-    def _complete_stage(self, job: Job, order: orders.Complete[Output]) -> None:
-        for task in job.stages[order.stage].spec.tasks:
-            self._inputs.forget(task.inputs)
-        job.stage_completed(order)
-
     def _is_stuck(self) -> bool:
         """Whether no worker runs a task, is starting, or can take a task."""
-        for member in self._members:
-            is_starting = member.worker.process.pid and not member.address
-            if member.attempts or is_starting:
-                return False
-        return not self.scheduler.usable_workers
+        is_busy = any(member.attempts or member.is_starting for member in self._members)
+        return not is_busy and not self.scheduler.usable_workers
 
     def _send_order(self, member: Member, order: orders.Order[Output], job: Job | None) -> None:
         match order:

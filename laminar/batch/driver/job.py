@@ -21,12 +21,12 @@ from typing import Any
 
 import anyio
 
-from laminar.batch.driver.call_policy import CallPolicy
+from laminar.batch.driver.call_policy import CallPolicy, RunningCall
 from laminar.batch.driver.members import Members
 from laminar.batch.driver.stage import Stage, with_merges
 from laminar.batch.events import log_new_events
 from laminar.batch.output.publisher import Destination
-from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings, Output, RunningCall
+from laminar.batch.protocol import CallResult, FilePiece, Finished, JobSettings, Output
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.report.progress import Progress
 from laminar.batch.report.stage_record import TaskResult

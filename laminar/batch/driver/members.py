@@ -13,7 +13,8 @@ import anyio
 from anyio.abc import TaskGroup
 
 from laminar.batch.__main__ import worker_arguments
-from laminar.batch.protocol import Peers, Report, RunningCall, ToWorker, encode_command
+from laminar.batch.driver.call_policy import RunningCall
+from laminar.batch.protocol import Peers, Report, ToWorker, encode_command
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.summary import WorkerProgress
 from laminar.hosting.cores import WorkerSize
@@ -48,6 +49,11 @@ class Member(PoolMember):
         self.input_versions: dict[tuple[Input, bool], int] = {}
         """The version of the handles that the worker has been sent, by ``(input, is_whole)``."""
         self.progress: WorkerProgress | None = None
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether the worker has a machine but is not ready. The supervisor times such a start."""
+        return bool(self.worker.process.pid) and not self.address
 
     def begin_job(self, number: int) -> None:
         """Forget what the worker was sent and has reported in its previous job."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
 from itertools import count
 from typing import Final
 
@@ -130,16 +129,15 @@ class Pool:
                 await self._stop_attempts()
             if request.wants_totals or place is not None:
                 with anyio.move_on_after(LAST_REPORTS_MAX_S):
-                    await self._wait_until(partial(self._has_last_reports, job))
+                    await self._wait_until(
+                        lambda: all(member.job != job.number for member in members)
+                    )
 
     async def _replenish(self) -> None:
         await self._members.replenish(self.workers if self._needs_all_workers else 1)
 
     def _are_all_ready(self) -> bool:
         return all(member.address for member in self._members)
-
-    def _has_last_reports(self, job: Job) -> bool:
-        return all(member.job != job.number for member in self._members)
 
     def _end_job(self) -> None:
         self._job = None
@@ -238,17 +236,14 @@ class Pool:
             job = self._job
             if job is None:
                 continue
-            if now - shortage_began_at > self._timeout_s and not self._has_starting_process():
+            is_overdue = now - shortage_began_at > self._timeout_s
+            if is_overdue and not any(member.is_starting for member in self._members):
                 why = self._last_warning.removeprefix("waiting: ") or "no worker is available"
                 job.fail(Patience(self._timeout_s).expired(why))
             if now >= show_at:
                 show_at = now + SHOW_INTERVAL_S
                 job.show()
             await self._replenish()
-
-    def _has_starting_process(self) -> bool:
-        """Whether a worker has a machine but is not ready. The supervisor times such a start."""
-        return any(member.worker.process.pid and not member.address for member in self._members)
 
 
 @asynccontextmanager

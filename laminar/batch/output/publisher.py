@@ -182,8 +182,11 @@ class TaskOutput:
         Raises :class:`~laminar.errors.OutputError`.
         """
         if isinstance(self.place, Path):
+            suffix = STAGED if self._output else ""
             with _output_errors(self.place):
-                _move_out_of_attempts(self.place, files, STAGED if self._output else "")
+                for file in files:
+                    source = self.place / ATTEMPTS / f"{file.name}{STAGED}"
+                    _move_file(source, self.place / f"{file.name}{suffix}")
                 self.discard_attempts()
         if self._output is None:
             return Published()
@@ -221,11 +224,6 @@ def task_output(spec: JobSpec, *, writes_files: bool) -> Iterator[TaskOutput]:
             else:
                 stack.callback(shutil.rmtree, attempts, ignore_errors=True)
         yield job_output
-
-
-def _move_out_of_attempts(staging: Path, files: Iterable[File], suffix: str) -> None:
-    for file in files:
-        _move_file(staging / ATTEMPTS / f"{file.name}{STAGED}", staging / f"{file.name}{suffix}")
 
 
 def _undo_partial_publish(attempts: Path, saved_names: Iterable[str]) -> None:

@@ -50,23 +50,13 @@ class Task(Generic[H]):
     @property
     def is_consumed(self) -> bool:
         """Whether only a later loss could make another task read this task's output."""
-        for span in self.spans:
-            if span.demand:
-                return False
-            for group in span.readers:
-                if group.running_count:
-                    return False
-        return True
-
-    @property
-    def has_inputs(self) -> bool:
-        """Whether all outputs that the task reads exist."""
-        return self.group.has_inputs
+        readers = (group for span in self.spans for group in span.readers)
+        return not self.is_needed and not any(group.running_count for group in readers)
 
     @property
     def is_startable(self) -> bool:
         """Whether the task waits for nothing but a slot."""
-        return self in self.group.waiting and self.has_inputs
+        return self in self.group.waiting and self.group.has_inputs
 
 
 @dataclass(slots=True, eq=False)

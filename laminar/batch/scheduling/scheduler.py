@@ -303,7 +303,7 @@ class Scheduler(Generic[H]):
         expected_s = self._durations_by_stage[task.id.stage].expected_s(task.size_bytes)
         if attempt.worker.paused_until is not None:
             expected_s = 0  # the worker is already known to be slow
-        return task.has_inputs and is_slow(now - attempt.started_at, expected_s)
+        return task.group.has_inputs and is_slow(now - attempt.started_at, expected_s)
 
     def _report_complete_stages(self) -> None:
         for stage in list(self._incomplete_stages):

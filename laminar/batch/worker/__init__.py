@@ -13,7 +13,6 @@ Running tasks:
 Statistics:
 
 - ``heavy_hitters``: the most frequent keys.
-- ``partition_rows``: the row count of each partition.
 - ``process_memory``: the resident memory of the process.
 
 Setting up the process:

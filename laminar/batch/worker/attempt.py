@@ -26,6 +26,7 @@ import pyarrow as pa
 
 from laminar.arrow.buffer.partition_buffer import BufferPool
 from laminar.arrow.buffer.segments import Step, narrowed
+from laminar.batch.driver.call_policy import RunningCall
 from laminar.batch.exchange.ranged_rows import RangedRows
 from laminar.batch.exchange.shares import Portion, handles_of
 from laminar.batch.protocol import (
@@ -38,7 +39,6 @@ from laminar.batch.protocol import (
     JobSettings,
     Notice,
     Output,
-    RunningCall,
     RunTask,
 )
 from laminar.batch.report.stage_record import KeySample
@@ -77,17 +77,14 @@ Flush: TypeAlias = Callable[[], Output]
 
 
 class Work(Protocol):
-    """The code and data that all tasks of a stage share. A worker has one copy for its threads."""
+    """The code and data that all tasks of a stage share. A worker has one copy for its threads.
+
+    If the stage ``prefetches``, a method ``prefetch`` with the arguments of :meth:`run` starts the
+    downloads of a task that may have to wait for a thread. It must not block.
+    """
 
     def run(self, attempt: Attempt, argument: Any) -> Output | Flush:
         """Run a task. An exception fails the job, unless an input was lost or the disk is full."""
-
-
-class Prefetching(Work, Protocol):
-    """Work that reads remote files."""
-
-    def prefetch(self, attempt: Attempt, argument: Any) -> object:
-        """Start the downloads of a task that may have to wait for a thread. Must not block."""
 
 
 @dataclass(slots=True)
@@ -237,11 +234,11 @@ class Attempt:
                 self.fail_reads_from_lost_peers()  # a peer may have left before this read
                 yield from filter(len, self.cancellable(timed("fetching", reader)))
             except OutputLostError as error:
-                self._record_loss(OutputLostError(str(error), outputs=error.outputs))
+                self._record_loss(str(error), error.outputs)
                 raise
             except PeerUnreachableError as error:  # the scheduler can write the rows elsewhere
                 cut_off = [output for output in outputs if output.node == error.peer]
-                self._record_loss(OutputLostError(str(error), outputs=cut_off))
+                self._record_loss(str(error), cut_off)
                 raise
             finally:
                 del self._open_reads[reader]
@@ -252,12 +249,11 @@ class Attempt:
             held = (output for output in outputs if output.node)
             lost = [output for output in held if output.node not in self.worker.peers]
             if lost:
-                self._record_loss(OutputLostError(f"{lost[0].node} is gone", outputs=lost))
+                self._record_loss(f"{lost[0].node} is gone", lost)
                 reader.close()
 
-    def _record_loss(self, error: OutputLostError) -> None:
-        if self.lost_input is None:
-            self.lost_input = error
+    def _record_loss(self, reason: str, outputs: Sequence[ShuffleOutput]) -> None:
+        self.lost_input = self.lost_input or OutputLostError(reason, outputs=outputs)
 
     # Writing the output
 

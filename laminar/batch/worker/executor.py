@@ -26,23 +26,25 @@ from pathlib import Path
 from threading import Event, Lock
 from typing import Final, NamedTuple, TypeAlias
 
+import numpy as np
 import pyarrow as pa
 from msgspec import structs
 
 from laminar.arrow.buffer.partition_buffer import BufferPool
+from laminar.arrow.buffer.segments import Numbers
 from laminar.batch import protocol
 from laminar.batch.protocol import Copied, Failed, Finished, Flushing, Output, Report
 from laminar.batch.scheduling.holders import COPIES_MAX
 from laminar.batch.scheduling.workers import FLUSHES_MAX
-from laminar.batch.summary import WorkerProgress
+from laminar.batch.summary import WorkerProgress, packed
 from laminar.batch.worker.attempt import Attempt, Flush, JobState, Resources
 from laminar.batch.worker.environment import usable_spill_dirs
-from laminar.batch.worker.partition_rows import PartitionRows
 from laminar.batch.worker.process_memory import peak_rss_bytes, rss_bytes
 from laminar.errors import LaminarError, OutputError, SpillError, StoreError
 from laminar.io.memory_budget import out_of_memory
 from laminar.io.read.sources import reason
 from laminar.node.node import Node
+from laminar.shuffle.retained.handle import ShuffleOutput
 from laminar.shuffle.statistics import StoreStatistics
 from laminar.shuffle.stored.client import with_credentials
 from laminar.shuffle.stored.upload import Upload
@@ -59,6 +61,8 @@ DISK_FULL_TEXTS: Final = ("No space left on device", "Disk quota exceeded")
 """The system's texts for ENOSPC and EDQUOT. An engine's error may have the text, but no errno."""
 
 _Step: TypeAlias = Callable[[], Output | Flush]
+COUNTS_PER_S_MAX: Final = 200_000
+"""The partitions whose rows all workers together may report, which bounds the driver's load."""
 
 
 class _Traffic(NamedTuple):
@@ -67,6 +71,33 @@ class _Traffic(NamedTuple):
     bytes_sent: int
     bytes_unencoded: int
     store: StoreStatistics
+
+
+class _PartitionRows:
+    """A row count per partition, which is reported at a limited rate. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._rows: Numbers = np.empty(0, np.int64)
+        self._is_reported = True
+        self._reported_at = -math.inf
+
+    def add(self, handle: ShuffleOutput) -> None:
+        """Count an output. All outputs of a job have the same number of partitions."""
+        if not len(self._rows):
+            self._rows = np.zeros(handle.partitions, np.int64)
+        partitions, rows, _ = handle._partition_stats(None)
+        self._rows[partitions] += rows
+        self._is_reported = False
+
+    def report(self, now: float, workers: int) -> str:
+        """The packed counts; empty if they have not changed, or were reported too recently."""
+        interval_s = workers * len(self._rows) / COUNTS_PER_S_MAX
+        if self._is_reported or now < self._reported_at + interval_s:
+            return ""
+        self._is_reported = True
+        self._reported_at = now
+        partitions = np.flatnonzero(self._rows)
+        return packed(dict(zip(partitions.tolist(), self._rows[partitions].tolist(), strict=True)))
 
 
 class _Job:
@@ -78,7 +109,7 @@ class _Job:
     def __init__(self, command: protocol.BeginJob, worker: Resources, traffic: _Traffic) -> None:
         self.state = JobState(command.job, command.settings, self._buffer_pool)
         self.traffic_at_start = traffic
-        self.partition_rows = PartitionRows()
+        self.partition_rows = _PartitionRows()
         self._settings = command.settings
         self._worker = worker
         self._references = 1  # released by EndJob
