@@ -11,8 +11,7 @@ Making a plan:
 
 Looking at rows:
 
-- ``split_reader``: reads splits, for the planner and for the workers.
-- ``sampling``: picks the files or splits to look at.
+- ``split_reader``: reads splits or samples of them, for the planner and for the workers.
 - ``skew``, ``hot_partitions``: report hot keys, and spread their partitions over all workers.
 - ``category_order``: finds the sort order of categorical columns.
 """

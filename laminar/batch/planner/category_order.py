@@ -8,13 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
-from itertools import islice
 from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.batch.planner.sampling import evenly_spaced
-from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.planner.split_reader import SplitReader, evenly_spaced
 from laminar.batch.request.spec import JobSpec
 from laminar.batch.worker.result_categories import as_text
 from laminar.errors import InputError
@@ -36,9 +34,7 @@ def with_plain_values(spec: JobSpec, plan: Plan) -> Plan:
     unfiltered = replace(spec, reading=replace(spec.reading, where=None))
     with closing(SplitReader(unfiltered, plan.layout, names)) as reader:
         splits = evenly_spaced(plan.splits, SAMPLED_SPLITS)
-        plain = plain_schema(
-            schema, (it for split in splits for it in islice(reader.batches(split), 1))
-        )
+        plain = plain_schema(schema, (batch for _, batch in reader.first_batches(splits)))
     notes = [
         f"column {name!r} has too many categories to repeat in each file: {change}"
         for name, change in changed_fields(schema, plain).items()
@@ -73,10 +69,7 @@ def _read_categories(spec: JobSpec, plan: Plan, columns: list[str]) -> dict[str,
     categories: dict[str, tuple[str, ...]] = dict.fromkeys(columns, ())
     reader = SplitReader(spec, plan.layout, list(categories))
     split_by_file = {split.source: split for split in plan.splits}
-    for split in split_by_file.values():
-        batch = next(reader.batches(split), None)
-        if batch is None:
-            continue
+    for split, batch in reader.first_batches(split_by_file.values()):
         for name, earlier_categories in categories.items():
             column: Any = batch.column(name)
             file_categories = as_text(column.dictionary)

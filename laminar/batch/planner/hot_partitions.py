@@ -12,9 +12,8 @@ from typing import Final
 
 import numpy as np
 
-from laminar.batch.planner.sampling import evenly_spaced
 from laminar.batch.planner.skew import hot_share
-from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.planner.split_reader import SplitReader, evenly_spaced
 from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.request.spec import JobSpec
 from laminar.io.read.plan import Plan
@@ -54,9 +53,7 @@ def _sample_row_counts(spec: JobSpec, plan: Plan) -> np.ndarray[tuple[int], np.d
     reader = SplitReader(spec, plan.layout, spec.by)
     partitioner = HashPartitioner(spec.by, ["all"], vnodes=spec.partitions, hash=spec.hash)
     row_counts = np.zeros(spec.partitions, np.int64)
-    for split in evenly_spaced(plan.splits, SAMPLED_SPLITS):
-        batch = next(reader.batches(split), None)
-        if batch is not None:
-            row_counts += np.bincount(partitioner.vnodes(batch), minlength=spec.partitions)
+    for _, batch in reader.first_batches(evenly_spaced(plan.splits, SAMPLED_SPLITS)):
+        row_counts += np.bincount(partitioner.vnodes(batch), minlength=spec.partitions)
     reader.close()
     return row_counts

@@ -62,17 +62,14 @@ class InputCache:
             or not _are_unchanged(entry.fingerprints, files)
         ):
             new_value, facts = make()
-            entry = _Entry(version, cautious, _fingerprints(facts), new_value)
+            opened = {file.source.name: file.fingerprint for file in facts if file.fingerprint}
+            entry = _Entry(version, cautious, opened, new_value)
         self._entries[key] = entry
         if len(self._entries) > CACHED_INPUTS_MAX:
             oldest_key = next(iter(self._entries))
             del self._entries[oldest_key]
         value: T = entry.value
         return value
-
-
-def _fingerprints(facts: Sequence[FileFacts]) -> dict[str, str]:
-    return {file.source.name: file.fingerprint for file in facts if file.fingerprint}
 
 
 def _are_unchanged(fingerprints: Mapping[str, str], listing: Sequence[SourceFile]) -> bool:
@@ -85,10 +82,8 @@ def _are_unchanged(fingerprints: Mapping[str, str], listing: Sequence[SourceFile
             return False
 
     # A file need not be opened if its size and tag in the listing confirm the fingerprint.
-    listed = {}
-    for file in listing:
-        if file.tag:
-            listed[file.name] = tagged_fingerprint(file.size_bytes, file.tag)
+    tagged = (file for file in listing if file.tag)
+    listed = {file.name: tagged_fingerprint(file.size_bytes, file.tag) for file in tagged}
     unconfirmed = [name for name in fingerprints if listed.get(name) != fingerprints[name]]
     if all(map(local_path, unconfirmed)):
         return all(map(is_unchanged, unconfirmed))

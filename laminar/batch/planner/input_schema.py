@@ -231,9 +231,7 @@ def _check_csv_header(spec: JobSpec, facts: Sequence[FileFacts]) -> None:
     first_file = facts[0]
     if first_file.source.format != "csv" or spec.reading.csv.names:
         return
-    present_columns: set[str] = set()
-    for file in facts:
-        present_columns.update(file.schema.names)
+    present_columns = {name for file in facts for name in file.schema.names}
     for key in spec.writing.sources(spec.by):
         if key not in present_columns:
             header = ", ".join(repr(name[:40]) for name in first_file.schema.names[:12])

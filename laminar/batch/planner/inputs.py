@@ -16,8 +16,7 @@ from laminar.batch.planner.output.appending import existing_schema
 from laminar.batch.planner.output.overlap import check_no_overlap
 from laminar.batch.planner.planning import FileListing, find_files, may_group
 from laminar.batch.planner.request import PlanRequest
-from laminar.batch.planner.sampling import evenly_spaced
-from laminar.batch.planner.split_reader import SplitReader
+from laminar.batch.planner.split_reader import SplitReader, evenly_spaced
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import ConfigError, InputError, UnsupportedKeyError
 from laminar.io.commit.tables import open_table
@@ -63,9 +62,7 @@ def input_files(
         listings = dict(zip(specs, results, strict=True))
 
     # Check the listings and not the splits: files that are empty or filtered out have no split.
-    file_names: list[str] = []
-    for listing in listings.values():
-        file_names.extend(file.name for file in listing.files)
+    file_names = [file.name for listing in listings.values() for file in listing.files]
     check_no_overlap(spec, file_names)
     for input_spec in specs.values():
         report_path = input_spec.reading.bad_rows
@@ -113,8 +110,7 @@ def detect_partitioning(
             partitioner.check(reader.schema)
         except (ConfigError, UnsupportedKeyError):
             return None  # that hash cannot have been applied to this key
-        for split in evenly_spaced(plan.splits, SAMPLED_SPLITS):
-            keys = next(reader.batches(split), None)
+        for split, keys in reader.first_batches(evenly_spaced(plan.splits, SAMPLED_SPLITS)):
             if keys and (partitioner.vnodes(keys) != partition_of(split.source)).any():
                 return None
     return hash_name, partition_count

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
+from typing import TypeVar
 
 import pyarrow as pa
 
@@ -15,6 +17,8 @@ from laminar.io.read.readers import Reader
 from laminar.io.schema import physical_schema, selected, unpack_schema, without
 from laminar.io.write.derived import derive
 from laminar.support.task_clock import timed
+
+T = TypeVar("T")
 
 
 class SplitReader:
@@ -62,6 +66,18 @@ class SplitReader:
         for batch in timed("reading", self._reader.batches(*splits, ahead=ahead)):
             yield derive(batch, self._derived, self.schema)
 
+    def first_batches(self, splits: Iterable[Split]) -> Iterator[tuple[Split, pa.RecordBatch]]:
+        """Yield the first batch of each split that has one, as a sample."""
+        for split in splits:
+            if (batch := next(self.batches(split), None)) is not None:
+                yield split, batch
+
     def close(self) -> None:
         """Close the file that is kept open between splits."""
         self._reader.close()
+
+
+def evenly_spaced(items: Sequence[T], count_max: int) -> Sequence[T]:
+    """At most ``count_max`` of ``items`` at equal distances, starting with the first."""
+    step = max(1, math.ceil(len(items) / count_max))
+    return items[::step]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import compress, count
 from typing import Final
 
 import pyarrow as pa
@@ -20,7 +21,7 @@ from laminar.errors import InputError
 from laminar.io.commit.table_schema import untyped_notes
 from laminar.io.hive import check_folders
 from laminar.io.memory_budget import MIB, PAGE_BYTES, ReaderNeeds, beyond_pages, readers_max
-from laminar.io.nested import leaves
+from laminar.io.nested import leaf_count
 from laminar.io.read.dataset import split_of
 from laminar.io.read.file_facts import FileFacts, Piece
 from laminar.io.read.plan import SPLITS_PER_READER, Division, Layout, Plan, Split
@@ -72,7 +73,7 @@ def build_plan(
         size_bytes=sum(split.size_bytes for split in splits),
         notes=(
             *_folder_notes(files[0], output_schema),
-            *_file_notes(files),
+            *dict.fromkeys(note for file in files for note in file.notes),
             *resolved.notes,
             *hints([file.options for file in files], output_schema),
             *_limit_notes(spec, layout.readers),
@@ -83,9 +84,7 @@ def build_plan(
 
 def make_splits(files: Sequence[FileFacts], readers: int) -> Iterator[Split]:
     """Group the pieces of ``files`` into splits of about equal size, several for each reader."""
-    total_bytes = 0
-    for file in files:
-        total_bytes += sum(piece.size_bytes for piece in file.pieces)
+    total_bytes = sum(piece.size_bytes for file in files for piece in file.pieces)
     scheduling_unit_bytes = total_bytes // (readers * SPLITS_PER_READER)
     split_bytes_max = max(SPLIT_BYTES_MAX, scheduling_unit_bytes // SPLITS_TOGETHER)
     target_bytes = min(scheduling_unit_bytes, split_bytes_max)
@@ -106,22 +105,11 @@ def make_splits(files: Sequence[FileFacts], readers: int) -> Iterator[Split]:
 
 def _prune_pieces(files: Sequence[FileFacts], row_filter: RowFilter) -> list[FileFacts]:
     """Copy ``files`` without the pieces whose statistics or partition values rule out a match."""
-    statistics = []
-    for file in files:
-        for piece in file.pieces:
-            statistics.append((piece.ranges, file.constants))
+    statistics = [(piece.ranges, file.constants) for file in files for piece in file.pieces]
     matching_positions = row_filter.possible(statistics)
-
-    pruned_files = []
-    position = 0
-    for file in files:
-        matching_pieces = []
-        for piece in file.pieces:
-            if position in matching_positions:
-                matching_pieces.append(piece)
-            position += 1
-        pruned_files.append(replace(file, pieces=tuple(matching_pieces)))
-    return pruned_files
+    # Each file consumes the flags of its own pieces.
+    may_match = (position in matching_positions for position in count())
+    return [replace(file, pieces=tuple(compress(file.pieces, may_match))) for file in files]
 
 
 def _restore_splits(
@@ -134,18 +122,13 @@ def _restore_splits(
     """
     # A piece is identified by its file's name and its index.
     files_by_name = {without_secrets(file.source.name): file for file in files}
-    existing_pieces = {}
-    for name, file in files_by_name.items():
-        for piece in file.pieces:
-            existing_pieces[name, piece.index] = piece
-    saved_pieces = set()
-    for name, indices, _ in division:
-        for index in indices:
-            saved_pieces.add((name, index))
-    needed_pieces = set()
-    for split in new_splits:
-        for index in split.pieces:
-            needed_pieces.add((without_secrets(split.source), index))
+    existing_pieces = {
+        (name, piece.index): piece for name, file in files_by_name.items() for piece in file.pieces
+    }
+    saved_pieces = {(name, index) for name, indices, _ in division for index in indices}
+    needed_pieces = {
+        (without_secrets(split.source), index) for split in new_splits for index in split.pieces
+    }
     if not needed_pieces <= saved_pieces <= existing_pieces.keys():
         return new_splits
 
@@ -158,14 +141,9 @@ def _restore_splits(
 
 def _exact_row_count(spec: JobSpec, splits: Sequence[Split]) -> int | None:
     """The number of rows that the job will read; None if only reading them can tell."""
-    if spec.reading.where is not None:
+    if spec.reading.where is not None or any(split.rows is None for split in splits):
         return None
-    total = 0
-    for split in splits:
-        if split.rows is None:
-            return None
-        total += split.rows
-    return total
+    return sum(split.rows or 0 for split in splits)
 
 
 def _check_memory(spec: JobSpec, files: Sequence[FileFacts]) -> None:
@@ -229,8 +207,7 @@ def _estimate_reader_needs(files: Sequence[FileFacts], schema: pa.Schema) -> Rea
         if is_remote:
             piece_bytes_max = max(piece.size_bytes for piece in file.pieces)
             prefetch_bytes = max(prefetch_bytes, piece_bytes_max)
-    leaf_columns = len(list(leaves(schema)))
-    pages_bytes = min(row_group_bytes, PAGE_BYTES * leaf_columns)
+    pages_bytes = min(row_group_bytes, PAGE_BYTES * leaf_count(schema))
     return ReaderNeeds(pages_bytes, prefetch_bytes)
 
 
@@ -275,14 +252,6 @@ def _folder_notes(first_file: FileFacts, output_schema: pa.Schema) -> Iterator[s
     names = [repr(name) for name, _ in first_file.constants if name in output_schema.names]
     if names:
         yield f"partition columns from folder names: {', '.join(names)}"
-
-
-def _file_notes(files: Sequence[FileFacts]) -> list[str]:
-    """The notes from inspecting ``files``, without duplicates."""
-    notes: list[str] = []
-    for file in files:
-        notes.extend(file.notes)
-    return list(dict.fromkeys(notes))
 
 
 def _limit_notes(spec: JobSpec, readers: int) -> Iterator[str]:

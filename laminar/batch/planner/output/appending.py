@@ -15,7 +15,7 @@ from typing import Any, Final
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from laminar.batch.planner.sampling import evenly_spaced
+from laminar.batch.planner.split_reader import evenly_spaced
 from laminar.batch.request.spec import JobSpec
 from laminar.errors import InputError, OutputError
 from laminar.io.commit.output_folder import locked_parts
@@ -56,9 +56,9 @@ def _schema_of(spec: JobSpec, file_names: Sequence[str]) -> pa.Schema:
     derived_names = {derived.name for derived in spec.writing.derived}
     folder_columns = [name for name in spec.writing.partition_by if name not in derived_names]
     if not folder_columns:
-        return _read_schema(out, file_names[0])
+        return _sample_file(out, file_names[0])[0]
 
-    schemas = [_read_schema(out, name) for name in evenly_spaced(file_names, SAMPLED_FILES)]
+    schemas = [_sample_file(out, name)[0] for name in evenly_spaced(file_names, SAMPLED_FILES)]
     schema = schemas[0]
     for field in _folder_fields(folder_columns, file_names, schemas):
         if field.name not in schema.names:
@@ -89,12 +89,11 @@ def _folder_fields(
 
 def with_existing_indices(schema: pa.Schema, existing: pa.Schema) -> pa.Schema:
     """Widen the index type of each dictionary column to its width in the ``existing`` files."""
-    existing_dictionaries: dict[str, Any] = {}
-    for field in existing:
-        if pa.types.is_dictionary(field.type):
-            existing_dictionaries[field.name] = field.type
+    existing_types: dict[str, Any] = {
+        field.name: field.type for field in existing if pa.types.is_dictionary(field.type)
+    }
     for position, field in enumerate(schema):
-        existing_type = existing_dictionaries.get(field.name)
+        existing_type = existing_types.get(field.name)
         new_type = field.type
         if existing_type is None or not pa.types.is_dictionary(new_type):
             continue
@@ -277,36 +276,23 @@ def _describe_difference(file_schema: pa.Schema, new_schema: pa.Schema) -> str |
 
 
 def _format_type(field: pa.Field[Any]) -> str:
-    if field.nullable:
-        return str(field.type)
-    return f"{field.type} not null"
-
-
-def _read_schema(out: Path, name: str) -> pa.Schema:
-    schema, _ = _sample_file(out, name)
-    return schema
+    return str(field.type) if field.nullable else f"{field.type} not null"
 
 
 def _sample_file(out: Path, name: str) -> tuple[pa.Schema, pa.RecordBatch]:
     """Read the schema and the first rows of an existing file, or raise ``OutputError``."""
+    path = Path(absolute_path(out / name))  # pyarrow would expand a leading tilde
     try:
-        return _read_first_rows(out / name)
+        if path.suffix == ".parquet":
+            with pq.ParquetFile(path) as file:
+                schema = file.schema_arrow
+                first_batch = next(file.iter_batches(SAMPLED_ROWS), None)
+        else:
+            with pa.ipc.open_file(pa.memory_map(str(path))) as reader:
+                schema = reader.schema
+                first_batch = reader.get_batch(0) if reader.num_record_batches else None
+        if first_batch is None:
+            return schema, pa.RecordBatch.from_pylist([], schema)
     except READ_ERRORS as error:
         raise OutputError(f"cannot append to {out}: {name}: {reason(error)}") from error
-
-
-def _read_first_rows(path: Path) -> tuple[pa.Schema, pa.RecordBatch]:
-    path = Path(absolute_path(path))  # pyarrow would expand a leading tilde
-    first_batch: pa.RecordBatch | None = None
-    if path.suffix == ".parquet":
-        with pq.ParquetFile(path) as file:
-            schema = file.schema_arrow
-            first_batch = next(file.iter_batches(SAMPLED_ROWS), None)
-    else:
-        with pa.ipc.open_file(pa.memory_map(str(path))) as reader:
-            schema = reader.schema
-            if reader.num_record_batches:
-                first_batch = reader.get_batch(0)
-    if first_batch is None:
-        return schema, pa.RecordBatch.from_pylist([], schema)
     return schema, first_batch[:SAMPLED_ROWS]

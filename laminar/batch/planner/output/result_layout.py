@@ -45,10 +45,8 @@ def result_layout(spec: JobSpec, first_batch: pa.RecordBatch) -> tuple[Layout, t
     table = open_table(spec.target)
     if table is not None:
         schema = as_stored(schema, table, spec.target)
-    else:
-        existing = existing_schema(spec)
-        if existing is not None:
-            schema = pa.schema(_with_existing_type(field, existing) for field in schema)
+    elif (existing := existing_schema(spec)) is not None:
+        schema = pa.schema(_with_existing_type(field, existing) for field in schema)
 
     check_columns(schema, (*writing.partition_by, *spec.sort_columns), RESULT)
     check_sortable(schema, writing.order)
