@@ -283,7 +283,7 @@ def decode(line: bytes) -> AnyMessage:
         message: AnyMessage = msgspec.convert(
             body, _KINDS[body["is"]], strict=False, dec_hook=lambda _, text: location(text)
         )
-    except (ValueError, KeyError, TypeError) as error:
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise WorkerError(f"invalid worker protocol message ({error}): {line[:80]!r}") from error
     return message
 

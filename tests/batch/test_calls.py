@@ -15,7 +15,7 @@ import pytest
 
 import laminar
 from laminar.batch.driver import call_policy
-from laminar.batch.protocol import RunningCall
+from laminar.batch.driver.call_policy import RunningCall
 from laminar.batch.scheduling.stages import TaskId
 from laminar.errors import ColumnTypeError, ConfigError, FunctionError, QueryError
 from tests.batch.test_faults import IDS, marks

@@ -151,16 +151,11 @@ async def with_restarts(run: Callable[[Sequence[str], bool], Awaitable[Summary]]
         try:
             return await run(warnings, False)
         except ResumeError as error:  # the output has discarded that work
-            warnings.append(starting_over(error))
+            warnings.append(f"starting over instead of resuming: {error}")
         return await run(warnings, False)
     except MISLED as error:
         summary = await run(warnings, True)
         return replace(summary, notes=(*summary.notes, f"read twice: {error}"))
-
-
-def starting_over(error: ResumeError) -> str:
-    """The note of a run that has discarded the earlier work."""
-    return f"starting over instead of resuming: {error}"
 
 
 def fingerprints_of(plan: Plan) -> dict[str, str]:
