@@ -16,8 +16,7 @@ from laminar.errors import ConfigError, QueryError
 from laminar.io.commit.tables import open_table
 from laminar.io.output_options import OutputOptions
 from laminar.query.corrections.faults import Fault
-from laminar.query.distribution.context import QueryContext
-from laminar.query.distribution.steps import Stage
+from laminar.query.distribution.steps import QueryContext, Stage
 from laminar.query.engine import Engine, check_version
 from laminar.query.engine_errors import FAR_TRY_CAST, LOST_FRACTION, is_time_out_of_range
 from laminar.query.inputs.row_groups import RowGroupPruner

@@ -36,11 +36,10 @@ from laminar.errors import ColumnTypeError, QueryError
 from laminar.io.read.access.input_file import check_unchanged
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.corrections.faults import Fault
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.demands import limited_scan
 from laminar.query.distribution.stage_outputs import Size
 from laminar.query.distribution.stages import StagePlanner
-from laminar.query.distribution.steps import Stage
+from laminar.query.distribution.steps import QueryContext, Stage
 from laminar.query.engine import Engine
 from laminar.query.inputs.sampled_types import has_sampled_types
 from laminar.query.inputs.tables import table_of

@@ -11,5 +11,5 @@ The steps, in the order in which a query takes them:
 - ``stages``: turns exchanges into stages while the query runs. ``joins`` chooses their order and
   strategy, and ``filters`` narrows later scans, both with the sizes from ``estimation``.
   ``partitioning`` finds exchanges that move no row, and ``stage_outputs`` those that repeat.
-  ``steps`` and ``context`` have the types that these modules share.
+  ``steps`` has the types that these modules share.
 """

@@ -15,7 +15,6 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.filters import key_filters, pruning
 from laminar.query.distribution.filters.condition_order import order_conditions
 from laminar.query.distribution.filters.row_filters import add_row_filters
@@ -28,6 +27,7 @@ from laminar.query.distribution.stage_outputs import Size
 from laminar.query.distribution.steps import (
     BloomTest,
     Measured,
+    QueryContext,
     Stage,
     StageScope,
     Steps,

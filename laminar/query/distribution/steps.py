@@ -1,15 +1,17 @@
-"""The vocabulary of adaptive planning: stages, and coroutines that wait for their sizes."""
+"""The vocabulary of adaptive planning: the query, its stages, and coroutines that await sizes."""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import pyarrow as pa
 
 from laminar.io.schema import physical_schema
-from laminar.query.distribution.stage_outputs import Size
+from laminar.query.distribution.estimation.plans import Estimator
+from laminar.query.distribution.stage_outputs import Size, StageOutputs
+from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.memory import hash_table_bytes
 from laminar.query.plan.operators import Distribution, Expression, OutputStep, Plan, Read, SortKey
 from laminar.query.worker.key_values import KeyValues
@@ -67,6 +69,27 @@ class Measured(NamedTuple):
     size: Size
     values: Mapping[Expression, KeyValues]
     """The values of the observed expressions."""
+
+
+@dataclass(slots=True)
+class QueryContext:
+    """The facts that are shared while one query is planned."""
+
+    pruner: RowGroupPruner
+    scanned_bytes: Callable[[Plan], float]
+    """Estimates the size of the inputs below a plan."""
+    batch_rows: int
+    functions: Collection[str]
+    """The user's functions, which may be volatile, or slow even on few rows."""
+    observes_values: bool = True
+    outputs: StageOutputs = field(default_factory=StageOutputs)
+    relied_on: set[int] = field(default_factory=set)
+    """The stages whose values are part of later plans, so that a rerun must not change them."""
+    warnings: list[str] = field(default_factory=list)
+    estimate: Estimator = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.estimate = Estimator(self.pruner.estimate)
 
 
 @dataclass(slots=True)

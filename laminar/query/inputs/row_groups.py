@@ -32,7 +32,8 @@ _Pieces: TypeAlias = Sequence[tuple[Split, Piece]]
 class RowGroupPruner:
     """Gives each scan a copy of its table with only the row groups that it needs.
 
-    This is the planner's :class:`~laminar.query.distribution.context.ScanPruner`.
+    Expressions refer to the columns of a scan's table. A method that prunes returns the same scan
+    object if it excludes nothing.
     """
 
     def __init__(self, open_engine: Callable[[], Engine], tables: dict[int, Table]) -> None:
@@ -40,15 +41,18 @@ class RowGroupPruner:
         self.tables = tables
         """All tables by number, to which the pruned copies are added."""
         self.shared: dict[int, Estimate] = {}
+        """The estimate of each shared query, which the planner adds."""
         self._copy_numbers: dict[object, int] = {}
         """The number of each copy, by original table and kept pieces. Equal scans share a copy."""
         self._key_bounds: dict[tuple[int, Expression], list[KeyBounds]] = {}
 
     @cached_property
     def engine(self) -> Engine:
+        """A session on the driver."""
         return self._open_engine()
 
     def estimate(self, scan: Operator) -> Estimate:
+        """Estimate the rows that a scan reads, with all columns of its table."""
         if (number := shared_number(scan)) is not None:
             return self.shared[number]
         table = table_of(scan, self.tables)
@@ -57,12 +61,14 @@ class RowGroupPruner:
         return estimate_table(table, scans.scanned_columns(scan))
 
     def can_filter_rows(self, scan: Operator, names: Collection[str]) -> bool:
+        """Whether a Parquet scan can test these columns, and skip the rows that fail."""
         table = table_of(scan, self.tables)
         if table is None or not table.can_skip_rows or self._retains_many_pages(scan, table):
             return False
         return set(table.schema.names).difference(dict(table.files[0].constants)).issuperset(names)
 
     def has_trusted_indexes(self, scan: Operator) -> bool:
+        """Whether the page indexes and Bloom filters of a scan's files are known to be right."""
         table = table_of(scan, self.tables)
         return table is not None and table.has_trusted_indexes
 
@@ -99,10 +105,12 @@ class RowGroupPruner:
         return self._with_pieces(scan, table, pieces)
 
     def by_condition(self, scan: Operator, condition: Expression) -> Operator:
+        """Skip the row groups in which no row meets ``condition``."""
         table = self._table_with_final_types(scan)
         return self._prune(scan, table, table.pieces, Demand((condition,))) if table else scan
 
     def by_values(self, scan: Operator, key: Expression, values: KeyValues) -> Operator:
+        """Skip the row groups in which ``key`` has none of ``values``, apart from null."""
         table = self._table_with_final_types(scan)
         if table is None:
             return scan
@@ -110,6 +118,7 @@ class RowGroupPruner:
         return self._with_pieces(scan, table, list(compress(table.pieces, may_match)))
 
     def by_rank(self, scan: Operator, key: Expression, rows: float, *, highest: bool) -> Operator:
+        """Keep just the row groups with the lowest or ``highest`` keys that have ``rows`` rows."""
         table = table_of(scan, self.tables)
         if table is None:
             return scan

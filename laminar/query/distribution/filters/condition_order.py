@@ -12,8 +12,8 @@ from typing import Final
 
 import pyarrow as pa
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.conditions import selectivity
+from laminar.query.distribution.steps import QueryContext
 from laminar.query.plan import building, columns, expressions, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import MIRRORED, Column, Parsed, binary

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import pyarrow as pa
 
 from laminar.io.read.where.bounds import is_ordered
-from laminar.query.distribution.context import QueryContext
+from laminar.query.distribution.steps import QueryContext
 from laminar.query.plan import columns, expressions, scans
 from laminar.query.plan.expressions import Parsed
 from laminar.query.plan.fields import Node

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.filters import hazards
+from laminar.query.distribution.steps import QueryContext
 from laminar.query.plan import building, columns, expressions, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import UNKNOWN

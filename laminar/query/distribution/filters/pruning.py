@@ -19,10 +19,9 @@ from typing import Final, Protocol
 
 import pyarrow as pa
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.conditions import estimate_value
 from laminar.query.distribution.filters import hazards, row_filters
-from laminar.query.distribution.steps import Measured
+from laminar.query.distribution.steps import Measured, QueryContext
 from laminar.query.plan import building, columns, expressions, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import UNKNOWN, Column, binary

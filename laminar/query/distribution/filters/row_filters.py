@@ -10,9 +10,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.conditions import DEFAULT_SELECTIVITY, selectivity
 from laminar.query.distribution.filters.indexes import use_indexes
+from laminar.query.distribution.steps import QueryContext
 from laminar.query.plan import columns, expressions, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.model import joined
+from laminar.query.distribution.steps import QueryContext
 from laminar.query.plan import columns, expressions, properties
 from laminar.query.plan.expressions import MIRRORED, UNKNOWN, Column, Parsed
 from laminar.query.plan.fallibility import can_fail, type_of

@@ -5,11 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.conditions import estimate_value
 from laminar.query.distribution.estimation.model import matches
 from laminar.query.distribution.stage_outputs import Size
-from laminar.query.distribution.steps import StageScope
+from laminar.query.distribution.steps import QueryContext, StageScope
 from laminar.query.memory import hash_table_bytes
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Exchange, KeyFilter, Plan

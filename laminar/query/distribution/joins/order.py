@@ -12,10 +12,10 @@ from itertools import combinations
 
 import pyarrow as pa
 
-from laminar.query.distribution.context import QueryContext
 from laminar.query.distribution.estimation.conditions import DEFAULT_SELECTIVITY, estimate_value
 from laminar.query.distribution.estimation.model import ColumnEstimate, Estimate, joined
 from laminar.query.distribution.joins.graph import Condition, JoinGraph, numbers_in, on_columns
+from laminar.query.distribution.steps import QueryContext
 from laminar.query.plan import building, expressions
 from laminar.query.plan.fields import Schema
 from laminar.query.plan.operators import BUILD_SIDE, PROBE_SIDE, Exchange, Expression, Plan

@@ -17,9 +17,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from laminar.query.distribution.context import QueryContext, StageRunner
 from laminar.query.distribution.estimation.conditions import estimate_value
 from laminar.query.distribution.filters import hazards
 from laminar.query.distribution.filters.key_filters import MarkerPlacement
@@ -32,7 +31,14 @@ from laminar.query.distribution.joins.comparisons import (
 from laminar.query.distribution.joins.costs import JoinCosts
 from laminar.query.distribution.joins.graph import JoinGraph, join_graph, on_columns
 from laminar.query.distribution.joins.order import JoinOrder
-from laminar.query.distribution.steps import Measured, StageScope, Steps, TypedValues, interleave
+from laminar.query.distribution.steps import (
+    Measured,
+    QueryContext,
+    StageScope,
+    Steps,
+    TypedValues,
+    interleave,
+)
 from laminar.query.plan import building, columns, expressions, properties
 from laminar.query.plan import operators as ops
 from laminar.query.plan.join_types import (
@@ -42,6 +48,9 @@ from laminar.query.plan.join_types import (
     can_drop_repeats,
 )
 from laminar.query.plan.operators import Exchange, KeyFilter, Operator, Plan, Read
+
+if TYPE_CHECKING:
+    from laminar.query.distribution.stages import StagePlanner
 
 FILTER_DEPTH: Final = 4
 """The levels of a stage that are left free for runtime filters."""
@@ -56,7 +65,7 @@ class JoinPlanner:
 
     query: QueryContext
     costs: JoinCosts
-    runner: StageRunner
+    runner: StagePlanner
 
     def resolve(self, join: Operator, scope: StageScope, depth: int) -> Steps[Plan]:
         """Plan the exchanges of a join, below ``depth`` levels of operators in its stage."""
