@@ -37,9 +37,8 @@ from laminar.query.corrections.passed_columns import with_meanings
 from laminar.query.distribution.cutting import cut, spread
 from laminar.query.distribution.demands import Demand, map_scans
 from laminar.query.distribution.estimation.plans import Estimator
-from laminar.query.distribution.inlining import inline_shared
 from laminar.query.distribution.stages import StagePlanner
-from laminar.query.distribution.windows import keep_top_rows, rank_in_ranges
+from laminar.query.distribution.windows import inline_shared, keep_top_rows, rank_in_ranges
 from laminar.query.engine import SPARK_FUNCTIONS, Engine
 from laminar.query.engine_errors import engine_errors, reason_of
 from laminar.query.inputs.choosing import (

@@ -41,7 +41,7 @@ from laminar.query.distribution.stage_outputs import Size
 from laminar.query.distribution.stages import StagePlanner
 from laminar.query.distribution.steps import QueryContext, Stage
 from laminar.query.engine import Engine
-from laminar.query.inputs.sampled_types import has_sampled_types
+from laminar.query.inputs.profiles import has_sampled_types
 from laminar.query.inputs.tables import table_of
 from laminar.query.job import QueryPlan, SqlJob
 from laminar.query.observations import Observations

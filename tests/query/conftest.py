@@ -1,6 +1,6 @@
 import pytest
 
-from laminar.query.tasks import held_inputs
+from laminar.query.tasks import builder
 from tests.query.generated.tables import write_tables
 from tests.query.workers import without_memory
 
@@ -10,7 +10,7 @@ def spilling(request, monkeypatch):
     if request.param:
         without_memory(monkeypatch)
     else:
-        monkeypatch.setattr(held_inputs, "BATCH_BYTES_MIN", 0)
+        monkeypatch.setattr(builder, "HELD_BATCH_BYTES_MIN", 0)
     return request.param
 
 

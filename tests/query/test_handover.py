@@ -11,7 +11,7 @@ from laminar.query.engine import Engine
 from laminar.query.memory import Memory
 from laminar.query.plan import operators as ops
 from laminar.query.script import Session
-from laminar.query.tasks import held_inputs
+from laminar.query.tasks import builder
 from laminar.query.worker import feeds, handover
 from tests.query.keyed_tables import write
 from tests.query.workers import assert_same, duckdb_alone, run
@@ -78,13 +78,13 @@ def written(monkeypatch):
 
 @pytest.mark.parametrize(
     ("batch_bytes_min", "held_bytes", "written_rows"),
-    [(0, 1 << 20, 0), (0, 100, COUNT), (held_inputs.BATCH_BYTES_MIN, 1 << 20, COUNT)],
+    [(0, 1 << 20, 0), (0, 100, COUNT), (builder.HELD_BATCH_BYTES_MIN, 1 << 20, COUNT)],
     ids=["fits", "too large", "too small"],
 )
 def test_only_an_input_that_is_not_held_is_written(
     batch_bytes_min, held_bytes, written_rows, written, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(held_inputs, "BATCH_BYTES_MIN", batch_bytes_min)
+    monkeypatch.setattr(builder, "HELD_BATCH_BYTES_MIN", batch_bytes_min)
     monkeypatch.setattr(Memory, "held_bytes", held_bytes)
     inputs = {"t": write(ROWS, tmp_path / "t")}
     assert_same(run(WINDOW, inputs).table, duckdb_alone(WINDOW, inputs), ordered=False)

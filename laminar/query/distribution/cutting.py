@@ -28,10 +28,9 @@ from laminar.partition.hashing import check_key_type
 from laminar.query.distribution import aggregations
 from laminar.query.distribution.estimation.plans import Estimator
 from laminar.query.distribution.joins.outer_joins import simplify_outer_joins
-from laminar.query.distribution.leaves import corrected_leaf
-from laminar.query.distribution.partitioning import find_outputs
 from laminar.query.plan import building, expressions, properties, scans, windows
 from laminar.query.plan import operators as ops
+from laminar.query.plan.columns import find_outputs
 from laminar.query.plan.expressions import Column
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.join_types import (
@@ -132,7 +131,7 @@ class _Cutter:
         if not isinstance(plan, Operator):
             return plan
         if not plan.inputs:
-            return corrected_leaf(plan)
+            return scans.restored_series(plan) if plan.kind is Kind.GENERATE_SERIES else plan
         if plan.kind is Kind.SCALAR_SUBQUERIES:
             raise NotDistributableError("scalar subqueries below a join or a union")
         if plan.kind is Kind.REPARTITION:

@@ -19,10 +19,9 @@ from laminar.query.distribution.filters import key_filters, pruning
 from laminar.query.distribution.filters.condition_order import order_conditions
 from laminar.query.distribution.filters.row_filters import add_row_filters
 from laminar.query.distribution.filters.top_k import bound_top_k
-from laminar.query.distribution.in_place import scan_by_partition
+from laminar.query.distribution.in_place import is_partitioned_by, scan_by_partition
 from laminar.query.distribution.joins.costs import JoinCosts
 from laminar.query.distribution.joins.planner import FILTER_DEPTH, JoinPlanner
-from laminar.query.distribution.partitioning import is_partitioned_by
 from laminar.query.distribution.stage_outputs import Size
 from laminar.query.distribution.steps import (
     BloomTest,

@@ -1,7 +1,8 @@
 """Changes the exchange below a window of ranks, in a plan that is already cut.
 
-:func:`rank_in_ranges` divides a window without ``PARTITION BY`` among tasks. :func:`keep_top_rows`
-lets the tasks before the exchange drop the rows that cannot pass a condition on the rank.
+:func:`rank_in_ranges` divides a window without ``PARTITION BY`` among tasks, and
+:func:`inline_shared` moves it to its reader. :func:`keep_top_rows` lets the tasks before the
+exchange drop the rows that cannot pass a condition on the rank.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ from typing import Final, TypeAlias
 import pyarrow as pa
 
 from laminar.arrow.codec import has_dictionaries
-from laminar.query.distribution.cutting import comparable_prefix
-from laminar.query.plan import building, expressions, literals, properties, windows
+from laminar.query.distribution.cutting import comparable_prefix, is_deep
+from laminar.query.inputs.store import shared_number
+from laminar.query.plan import building, expressions, literals, properties, scans, windows
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import Column, Parsed
 from laminar.query.plan.fields import Kind, Node
@@ -159,6 +161,50 @@ def _column_order(keys: Sequence[Message]) -> list[SortKey]:
             break
         order.append(SortKey(column.position, is_descending, nulls_first))
     return order
+
+
+def inline_shared(
+    number: int, root: Plan, shared: Mapping[int, Exchange], schema_of: SchemaOf
+) -> tuple[Plan, dict[int, Exchange]]:
+    """Return the cut plans without the shared query ``number``, if that has ranked ranges.
+
+    It then runs in the stage of its only reader, so that its rows are not stored.
+    """
+    inlined = shared[number]
+    readers = [
+        node
+        for plan in (root, *shared.values())
+        for node in ops.walk_operators(plan, across=True)
+        if shared_number(node) == number
+    ]
+    if len(readers) != 1 or not _can_replace(readers[0], inlined, schema_of):
+        return root, dict(shared)
+    [scan] = readers
+    rows = building.project(inlined.input, scans.output_columns(scan))
+
+    def substitute(plan: Plan) -> Plan:
+        if plan is scan:
+            return rows
+        return ops.with_inputs(plan, list(map(substitute, ops.inputs_of(plan))))
+
+    new_root = substitute(root)
+    others = {
+        other: replace(exchange, input=substitute(exchange.input))
+        for other, exchange in shared.items()
+        if other != number
+    }
+    for plan in (new_root, *others.values()):
+        for node in ops.walk(plan, across=True):
+            if is_deep(node) and any(below is rows for below in ops.walk(node)):
+                return root, dict(shared)
+    return new_root, others
+
+
+def _can_replace(scan: Operator, shared: Exchange, schema_of: SchemaOf) -> bool:
+    exchanges = [node for node in ops.walk(shared.input) if isinstance(node, Exchange)]
+    if [exchange.offset_column is None for exchange in exchanges] != [False]:
+        return False  # one task ranks all rows, or the query has scalar subqueries of its own
+    return scans.limit_of(scan) is None and schema_of(shared.input).types == shared.schema.types
 
 
 # -- the top rows of each group ------------------------------------------------------------------

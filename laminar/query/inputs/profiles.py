@@ -39,6 +39,22 @@ def estimate_table(table: Table, columns: Collection[str]) -> Estimate:
     return Estimate(table.row_count, estimates, whole.row_count, pruned_share)
 
 
+def has_sampled_types(table: Table, columns: Collection[str]) -> bool:
+    """Whether an unread row could change the type of one of ``columns``, or add a column.
+
+    Only reading the other rows confirms such a type, so no optimization may skip them.
+    """
+    csv = table.spec.reading.csv
+    undeclared = set() if csv.all_text else set(columns).difference(csv.types)
+    for file in table.files:
+        facts = table.facts[file.source]
+        if file.format == "json" or not facts.sampled_units.isdisjoint(columns):
+            return True
+        if facts.is_sample and undeclared.difference(dict(file.constants)):
+            return True
+    return False
+
+
 def widest_row_bytes(table: Table) -> float:
     """The mean size of a row, in the part of the table where that is largest."""
     piece = table.widest_piece

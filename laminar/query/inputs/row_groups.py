@@ -16,9 +16,8 @@ from laminar.io.read.where.bounds import Known
 from laminar.query.distribution.demands import Demand
 from laminar.query.distribution.estimation.model import Estimate
 from laminar.query.engine import Engine
-from laminar.query.inputs.profiles import estimate_table
+from laminar.query.inputs.profiles import estimate_table, has_sampled_types
 from laminar.query.inputs.pruning import KeyBounds, key_bounds, prune
-from laminar.query.inputs.sampled_types import has_sampled_types
 from laminar.query.inputs.store import shared_number
 from laminar.query.inputs.tables import Table, table_of
 from laminar.query.plan import scans

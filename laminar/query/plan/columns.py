@@ -129,6 +129,14 @@ def trace(
     return traced
 
 
+def find_outputs(plan: Plan, side: int, keys: Sequence[Expression]) -> list[Expression | None]:
+    """For each of the ``keys`` of an input of ``plan``, find an output column with its value."""
+    names = [column.name for column in output_columns(plan) or ()]
+    outputs = [value for _, value in expressions.identity_projection(names)]
+    by_source = dict(zip(trace(plan, side, outputs), outputs, strict=True))
+    return [by_source.get(key) for key in keys]
+
+
 def _column_sources(
     plan: Plan, input_index: int, *, to_partners: bool
 ) -> Callable[[Column], Expression]:

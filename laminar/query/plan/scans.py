@@ -15,8 +15,10 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly
+from laminar.query.plan.building import project
 from laminar.query.plan.expressions import binary, conjuncts, identity_projection
 from laminar.query.plan.fields import (
+    ArrowType,
     EmptyExec,
     Field,
     FileGroup,
@@ -37,7 +39,13 @@ from laminar.query.plan.fields import (
     Statistics,
     TableParquetOptions,
 )
-from laminar.query.plan.operators import FILE_SCANS, STORE, Expression, Operator
+from laminar.query.plan.operators import (
+    FILE_SCANS,
+    STORE,
+    Expression,
+    NotDistributableError,
+    Operator,
+)
 from laminar.query.plan.protobuf import Message, signed
 
 _ROW_FILTER_OPTION: Final = Message.of((ParquetOptions.PUSHDOWN_FILTERS, True)).encode()
@@ -239,6 +247,26 @@ def known_row_count(leaf: Operator) -> int | None:
     start = signed(arguments.integer(GenerateSeriesArgsInt64.START))
     end = signed(arguments.integer(GenerateSeriesArgsInt64.END))
     return max(1, (end - start) // (signed(arguments.integer(GenerateSeriesArgsInt64.STEP)) or 1))
+
+
+def restored_series(series: Operator) -> Operator:
+    """Correct a series whose rows are only counted, and whose projection serialization loses.
+
+    ::
+
+        GenerateSeries(no columns)   ->   Projection(no columns)
+                                            GenerateSeries(value)
+
+    Raises :class:`NotDistributableError` if there is no correct form.
+    """
+    if series.message.message(GenerateSeries.SCHEMA).has(Schema.COLUMNS):
+        return series
+    if not series.message.has(GenerateSeries.INT64_ARGS):
+        raise NotDistributableError("a series of times whose values are not used")
+    int64_field = Message.of((Field.ARROW_TYPE, Message.of((ArrowType.INT64, b""))))
+    schema = schema_of([("value", int64_field)])
+    message = series.message.replace(GenerateSeries.SCHEMA, schema)
+    return project(replace(series, message=message), ())
 
 
 def first_path(scan: Operator) -> str:

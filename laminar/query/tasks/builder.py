@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
+from laminar.arrow.row_sizes import least_bytes
 from laminar.batch.protocol import Output
 from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input
@@ -27,6 +28,7 @@ from laminar.batch.scheduling.task_sizes import split_by_size, split_evenly, tas
 from laminar.errors import QueryError
 from laminar.io.read.plan import estimated_bytes
 from laminar.io.schema import pack_schema
+from laminar.partition.gather import is_view
 from laminar.query.distribution.steps import Stage
 from laminar.query.inputs.store import shared_number
 from laminar.query.inputs.tables import Table, table_of
@@ -38,10 +40,10 @@ from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator, Plan, Read
 from laminar.query.plan.plain_text import with_plain_text
 from laminar.query.tasks.groups import Group, Grouping, OutputSizes, partitioned_reads
-from laminar.query.tasks.held_inputs import held_files
 from laminar.query.tasks.slicing import Slice, slice_plan
 from laminar.query.tasks.table_scans import BoundScan, TableScan
 from laminar.query.worker.feeds import Feed, Fetch, VerifyKeys
+from laminar.query.worker.handover import can_hand_over
 from laminar.query.worker.tasks import BoundPlan, Task
 from laminar.support.option_names import spell
 
@@ -65,6 +67,8 @@ many bytes of those tables."""
 _PLACEHOLDER_GROUP: Final = Group(range(0))
 """Stands in where a variant of the plan has no group, because an operator needs at least one
 partition. No task executes the placeholder."""
+HELD_BATCH_BYTES_MIN: Final = 256 << 10
+"""Smaller batches are written and read about as fast as the tickets of ``worker.handover``."""
 
 
 class _Partition(NamedTuple):
@@ -135,9 +139,7 @@ class TaskBuilder:
                 run_partitions = partitions[run.start : run.stop]
                 first = plan_slice.first_partition
                 run_tasks = list(self._make_tasks(len(plans), first, run_partitions))
-                held = held_files(
-                    plan_slice.plan, run_tasks, self.outputs, self.memory, self.query.batch_rows
-                )
+                held = self._held_files(plan_slice.plan, run_tasks)
                 plans.append(BoundPlan(plan_slice.plan, broadcasts, broadcast_bytes, held))
                 tasks += run_tasks
         if not tasks:
@@ -188,6 +190,26 @@ class TaskBuilder:
             for output in self.outputs[fetch.source.stage]:
                 total += hash_table_bytes(output.rows, output.size_bytes)
         return int(total)
+
+    def _held_files(self, plan: Plan, tasks: Sequence[Task]) -> frozenset[str]:
+        """The files of a bound plan whose rows stay in memory. All its ``tasks`` must have room."""
+        # The size of a task that shares a partition omits the rows that the others read too.
+        if any(isinstance(feed, Fetch) and feed.piece for task in tasks for feed in task.feeds):
+            return frozenset()
+
+        task_bytes = max((task.size_bytes for task in tasks), default=0)
+        names: set[str] = set()
+        for read in ops.reads(plan):
+            rows = sum(output.rows for output in self.outputs[read.stage])
+            # A broadcast is written only once, and would stay beside its hash table.
+            if not rows or read.distribution == "broadcast" or not can_hand_over(read.schema):
+                continue
+            row_bytes = sum(output.size_bytes for output in self.outputs[read.stage]) / rows
+            view_bytes = sum(map(least_bytes, filter(is_view, read.schema.types)))  # not shuffled
+            fits = task_bytes * (row_bytes + view_bytes) <= self.memory.held_bytes * row_bytes
+            if fits and min(task_bytes, self.query.batch_rows * row_bytes) >= HELD_BATCH_BYTES_MIN:
+                names.update(read.files)
+        return frozenset(names)
 
     # -- groups of shuffle partitions ------------------------------------------------------------
 

@@ -4,7 +4,7 @@
 - ``feeds`` and ``downloads`` first put the task's input in local files, which DataFusion scans.
 - ``emission`` then shuffles or writes the rows, with the help of ``bloom`` (join filters),
   ``ranges`` (range partitioning) and ``digest`` (a checksum of the output).
-- ``output_steps`` changes the rows in between, for example with ``top_rows``.
+- ``top_rows`` drops rows before that, if their rank is too high.
 - ``key_values`` summarizes the keys of the output for the driver.
 - ``loaded_plans`` lets tasks share a plan and its broadcast hash tables.
 - ``single_task`` runs a query, or a shared query, that cannot be distributed.

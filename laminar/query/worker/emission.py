@@ -1,4 +1,4 @@
-"""The output side of a task: shuffles its rows, samples them, or writes them as the result."""
+"""The output side of a task: applies its ``OutputStep``, and shuffles, samples or writes rows."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch
@@ -16,13 +17,15 @@ from laminar.batch.protocol import Output
 from laminar.batch.scheduling.stages import Input
 from laminar.batch.worker.results import write_files, write_stream
 from laminar.io.memory_budget import divide
+from laminar.partition.hashing import GOLDEN
 from laminar.query.memory import Memory
-from laminar.query.plan.operators import SortKey
+from laminar.query.plan.operators import OutputStep, SortKey, TieBreaker, TopRows
 from laminar.query.worker import bloom
 from laminar.query.worker.digest import Digest
-from laminar.query.worker.feeds import Feed, Fetch
+from laminar.query.worker.feeds import Feed, Fetch, filled
 from laminar.query.worker.key_values import KeyObserver
 from laminar.query.worker.ranges import SAMPLE_ROWS, Ranges, Sampler
+from laminar.query.worker.top_rows import top_rows
 from laminar.shuffle.retained.write_hints import WriteHints
 
 if TYPE_CHECKING:
@@ -57,6 +60,30 @@ class Emission:
     destination: Destination | None = None
     """The place for the result of the query. Only the last stage has one."""
     hints: WriteHints = WriteHints()  # noqa: RUF009 - immutable
+
+
+def apply_step(
+    step: OutputStep | None, batches: Iterator[pa.RecordBatch], task: int, memory: Memory
+) -> Iterator[pa.RecordBatch]:
+    """Return the batches after ``step``. No batch is empty, before or after."""
+    if step is None:
+        return batches
+    if isinstance(step, TopRows):
+        return top_rows(batches, step, chunk_bytes=4 * memory.batch_bytes)
+    if isinstance(step, TieBreaker):
+        return _with_tie_breakers(batches, step.position)
+    return (filled(batch, step.position, task) for batch in batches)
+
+
+def _with_tie_breakers(
+    batches: Iterator[pa.RecordBatch], position: int
+) -> Iterator[pa.RecordBatch]:
+    """The values follow from the positions of the rows, so a rerun keeps its digest."""
+    first_row = 0
+    for batch in batches:
+        rows = np.arange(first_row, first_row + len(batch), dtype=np.uint64)
+        yield filled(batch, position, (rows * GOLDEN).view(np.int64))
+        first_row += len(batch)
 
 
 def write_shuffle_output(

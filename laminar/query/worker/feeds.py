@@ -21,8 +21,9 @@ from functools import lru_cache
 from itertools import chain
 from pathlib import Path
 from threading import Lock
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.buffer.segments import joined, sized
@@ -38,14 +39,13 @@ from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.parquet import checksums
 from laminar.io.read.sources import local_path
 from laminar.io.schema import unpack_schema
-from laminar.partition.gather import is_view
+from laminar.partition.gather import array_of, is_view
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.query.engine import Engine, with_types
 from laminar.query.inputs.store import write_arrow
 from laminar.query.inputs.tables import Table
 from laminar.query.memory import split_batch
 from laminar.query.worker import handover
-from laminar.query.worker.output_steps import filled
 from laminar.query.worker.row_widths import RowWidths
 from laminar.shuffle.retained.handle import ALL_ROWS, ShuffleOutput
 from laminar.storage.cloud.names import is_remote
@@ -113,6 +113,12 @@ class Feed(Protocol):
 
     def prepare(self, workspace: Workspace) -> None:
         """Make the input ready to be scanned. Raises a :class:`~laminar.errors.LaminarError`."""
+
+
+def filled(batch: pa.RecordBatch, position: int, values: Any) -> pa.RecordBatch:
+    """Replace a BIGINT column with one number, or with a NumPy array of them."""
+    column = array_of(np.full(len(batch), values, np.int64))
+    return batch.set_column(position, batch.schema.field(position), column)
 
 
 def _cut(batch: pa.RecordBatch, rows_max: int, *, copies: bool) -> Iterator[pa.RecordBatch]:

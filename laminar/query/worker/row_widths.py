@@ -1,36 +1,48 @@
 """Measures the rows of a task's input files, and lowers the task's batch size for wide ones.
 
 The planner cannot know the size of a ``string_agg``, or that one row in a million has an image.
+The parts of a Parquet file that may hide a wide value are read before DataFusion scans it.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from statistics import median_low
 from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 
 from laminar.arrow.row_sizes import byte_offsets, longest_value, row_sizes
+from laminar.io.memory_budget import MIB
+from laminar.io.nested import leaves
+from laminar.io.read.file_facts import READ_ERRORS
+from laminar.io.read.parquet.batch_sizes import BatchSizer, sized_batches
+from laminar.io.read.parquet.footer import chunk_start
+from laminar.io.read.parquet.page_scan import scan_pages
 from laminar.io.schema import physical_type
-from laminar.query.memory import BATCH_EXCESS_MAX, WIDE_ROW_BYTES, Memory
+from laminar.query.memory import BATCH_EXCESS_MAX, WIDE_ROW_BYTES, Memory, has_fixed_size
 from laminar.query.plan import columns, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import as_column
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.repeats import may_be_wide, repeated_columns
-from laminar.query.worker.scanned_widths import uneven_batches
 
 _STRIDE_ROWS: Final = 32
 """Single rows are measured only if a run of this many could hold a wide one."""
 
 _OUTLIER_BYTES_MIN: Final = BATCH_EXCESS_MAX * WIDE_ROW_BYTES
 _SAMPLED_KEYS: Final = 16_384
+_UNNOTICED_BYTES: Final = 32 << 10
+"""A value that enlarges its page by less than this may be overlooked."""
+_USUAL_PAGE_BYTES_MAX: Final = 5 * MIB // 4
 
 
 @dataclass(slots=True)
@@ -94,7 +106,7 @@ class RowWidths:
         """Find the widest values of some columns of the ``unread`` files."""
         for path, offsets, scanned in self.unread:
             if wanted := names.intersection(scanned):
-                for batch in uneven_batches(path, offsets, wanted):
+                for batch in _uneven_batches(path, offsets, wanted):
                     self._measure_values(batch)
 
     def batch_rows(self, planned_rows: int, plan: ops.Plan, memory: Memory) -> int:
@@ -135,3 +147,43 @@ def _has_frequent_value(values: Any) -> bool:
     except pa.ArrowNotImplementedError:
         return True
     return (count - 1) * stride >= BATCH_EXCESS_MAX
+
+
+def _uneven_batches(
+    path: Path, offsets: range | None, columns: Collection[str]
+) -> Iterator[pa.RecordBatch]:
+    """Yield those of ``columns`` whose pages are uneven, in the row groups at ``offsets``."""
+    # DataFusion reports a damaged page, if the query needs it.
+    with suppress(*READ_ERRORS), pa.OSFile(str(path), "rb") as raw:
+        file: Any = pq.ParquetFile(raw, pre_buffer=False, buffer_size=MIB)
+        schema = file.schema_arrow
+        owners = [field for field in schema for _ in leaves([field])]
+        names = {
+            leaf: field.name
+            for leaf, field in enumerate(owners)
+            if field.name in columns and not has_fixed_size(field.type)
+        }
+        sizer = BatchSizer(raw, file.metadata, schema, 4 * MIB)
+        for number in range(file.num_row_groups):
+            group = file.metadata.row_group(number)
+            if offsets is not None and chunk_start(group.column(0)) not in offsets:
+                continue
+            if uneven := {name for leaf, name in names.items() if _is_uneven(raw, group, leaf)}:
+                yield from sized_batches(file, number, list(uneven), sizer.sizes(number, uneven))
+
+
+def _is_uneven(raw: Any, group: Any, leaf: int) -> bool:
+    """Whether the page headers of a column chunk leave room for a wide value."""
+    chunk = group.column(leaf)
+    if chunk.num_values - group.num_rows >= WIDE_ROW_BYTES:
+        return True  # headers do not show the lengths of lists
+    if chunk.physical_type != "BYTE_ARRAY" or chunk.total_uncompressed_size < _UNNOTICED_BYTES:
+        return False
+    pages = [page for page in scan_pages(raw, chunk) if page.values and not page.has_indices]
+    usual_bytes = median_low(page.size_bytes / page.values for page in pages) if pages[1:] else 0
+    if usual_bytes >= WIDE_ROW_BYTES:
+        return True
+    return any(
+        page.size_bytes > min(_USUAL_PAGE_BYTES_MAX, page.values * usual_bytes + _UNNOTICED_BYTES)
+        for page in pages
+    )

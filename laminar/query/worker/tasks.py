@@ -35,11 +35,10 @@ from laminar.query.script import Session
 from laminar.query.user_functions import PackedFunction, function_for
 from laminar.query.worker import handover
 from laminar.query.worker.downloads import Download
-from laminar.query.worker.emission import Emission, write_result, write_shuffle_output
+from laminar.query.worker.emission import Emission, apply_step, write_result, write_shuffle_output
 from laminar.query.worker.feeds import Convert, Feed, Fetch, Links, Workspace
 from laminar.query.worker.freed_memory import ScanMemory
 from laminar.query.worker.loaded_plans import LoadedPlan, LoadedPlans, PlanRequest
-from laminar.query.worker.output_steps import apply_step
 from laminar.query.worker.row_widths import RowWidths
 from laminar.query.worker.single_task import fetch_shared, run_script
 from laminar.query.worker.unnest_views import with_views

@@ -20,7 +20,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Project, Relation, Sort, Window
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.sizes import is_large, scanned_table
-from laminar.query.inputs.sampled_types import has_sampled_types
+from laminar.query.inputs.profiles import has_sampled_types
 from laminar.query.plan.windows import RANKS, TOP_ROWS_MAX
 
 
