@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 import pyarrow as pa
+import pyarrow.types as pat
 
 from laminar.arrow.codec import has_dictionaries
 from laminar.errors import UnsupportedKeyError
@@ -316,18 +317,13 @@ class _Cutter:
     def _broadcast_probe_side(self, join: Operator, needs: _Needs) -> Plan | None:
         """Swap the sides of a join without keys, if DataFusion has chosen the larger build side."""
         build, probe = join.inputs
-        if (
-            join.kind is Kind.HASH_JOIN
-            or needs.partitioning
-            or (needs.order and _may_be_sorted(probe))
-        ):
+        keeps_probe_rows = needs.partitioning or (needs.order and _may_be_sorted(probe))
+        if join.kind is Kind.HASH_JOIN or keeps_probe_rows:
             return None
         if not isinstance(build, Operator) or build.kind is not Kind.COALESCE_PARTITIONS:
             return None
-        if (
-            properties.row_limit(build) is not None
-            or properties.join_type(join) not in BY_BUILD_ROW
-        ):
+        is_limited = properties.row_limit(build) is not None
+        if is_limited or properties.join_type(join) not in BY_BUILD_ROW:
             return None
         if not self._is_much_larger(build, probe):
             return None
@@ -383,13 +379,9 @@ class _Cutter:
         return replace(exchange, keys=keys, key_types=tuple(key_types))
 
     def _key_types(self, exchange: Exchange, keys: tuple[Expression, ...]) -> list[pa.DataType]:
-        column_types = []
-        for key in keys:
-            column = expressions.as_column(key)
-            if column is not None:
-                column_types.append(exchange.schema.field(column.position).type)
-        if len(column_types) == len(keys):
-            return column_types
+        key_columns = list(filter(None, map(expressions.as_column, keys)))
+        if len(key_columns) == len(keys):
+            return [exchange.schema.field(column.position).type for column in key_columns]
         # Only DataFusion knows the type of a computed key.
         named_keys = [(f"key {index}", key) for index, key in enumerate(keys)]
         key_schema = self.schema_of(building.project(exchange, named_keys))
@@ -464,11 +456,7 @@ def comparable_prefix(order: list[ops.SortKey], schema: pa.Schema) -> tuple[ops.
     prefix = []
     for key in order:
         key_type = schema.field(key.position).type
-        if (
-            pa.types.is_nested(key_type)
-            or pa.types.is_interval(key_type)
-            or pa.types.is_null(key_type)
-        ):
+        if pat.is_nested(key_type) or pat.is_interval(key_type) or pat.is_null(key_type):
             break
         prefix.append(key)
     return tuple(prefix)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
@@ -308,7 +309,8 @@ class StagePlanner:
             if size and can_build and self._costs.is_worth_a_bloom_filter(size, plan):
                 bloom_stage = yield from self._build_bloom_filter(build)
                 tests.append(BloomTest(bloom_stage, tuple(map(outputs.index, keys))))
-        plan = add_row_filters(self._query, order_conditions(self._query, plan))
+        plan = ops.rewrite(plan, partial(order_conditions, self._query))
+        plan = ops.rewrite(plan, partial(add_row_filters, self._query))
         plan = building.with_subqueries(plan, scope.scalars)
         return replace(stage, plan=plan, filters=tuple(tests))
 
@@ -359,7 +361,8 @@ def _scan_of_columns(plan: Plan, positions: Sequence[int]) -> Operator | None:
     if not isinstance(plan, Operator):
         return None
     if plan.kind is Kind.PARQUET_SCAN and scans.limit_of(plan) is None:
-        return scans.with_output_columns(plan, positions)
+        scanned = scans.output_columns(plan)
+        return scans.with_projection(plan, [scanned[position] for position in positions])
     if plan.kind is not Kind.PROJECTION:
         return None
     outputs = properties.named_outputs(plan)

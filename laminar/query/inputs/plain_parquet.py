@@ -55,14 +55,11 @@ def are_plain(files: Sequence[Split], schema: pa.Schema, facts: Mapping[str, Fil
         return False
 
     # Files may share one schema object, which is then checked once.
-    file_schemas = {}
-    for file in files:
-        file_schema = facts[file.source].stored_schema
-        file_schemas[id(file_schema)] = file_schema
-    for file_schema in file_schemas.values():
-        if file_schema is None or not _stores_fields(file_schema, stored_fields, folder_columns):
-            return False
-    return True
+    stored_schemas = [facts[file.source].stored_schema for file in files]
+    return all(
+        file_schema is not None and _stores_fields(file_schema, stored_fields, folder_columns)
+        for file_schema in {id(stored): stored for stored in stored_schemas}.values()
+    )
 
 
 def without_encodings(schema: pa.Schema) -> pa.Schema:
@@ -85,10 +82,7 @@ def _have_plain_folders(files: Sequence[Split], schema: pa.Schema) -> bool:
 
     DataFusion finds ``month = 1`` by the name of the folder, and would miss ``month=01``.
     """
-    folders: set[tuple[str, str | None]] = set()
-    for file in files:
-        folders.update(file.constants)
-    for name, text in folders:
+    for name, text in {folder for file in files for folder in file.constants}:
         data_type = schema.field(name).type
         if not text or not _PLAIN_FOLDER.fullmatch(f"{name}={text}"):
             return False
@@ -102,9 +96,8 @@ def _have_plain_folders(files: Sequence[Split], schema: pa.Schema) -> bool:
 
 def _is_changed_by_table_log(file: Split) -> bool:
     """Whether a table format deletes rows of ``file``, or renames or fills columns."""
-    if not file.scan:
-        return False
-    return bool(file.scan.deleted or file.scan.renames or file.scan.fills)
+    scan = file.scan
+    return bool(scan and (scan.deleted or scan.renames or scan.fills))
 
 
 def _stores_fields(

@@ -147,13 +147,12 @@ class Table:
         # Either type lets an operator hold more than 2 GiB of text in one array.
         text_type = pa.large_string() if self.avoids_views else pa.string_view()
         folder_columns = self._folder_columns()
-        columns = []
-        for column in self.schema:
-            if pat.is_string(column.type) and column.name not in folder_columns:
-                columns.append(column.with_type(text_type))
-            else:
-                columns.append(column)
-        return pa.schema(columns)
+        return pa.schema(
+            column.with_type(text_type)
+            if pat.is_string(column.type) and column.name not in folder_columns
+            else column
+            for column in self.schema
+        )
 
     def _folder_columns(self) -> list[str]:
         """Return the names of the Hive partition columns of a plain table."""
@@ -361,7 +360,6 @@ class Table:
         A table that is not plain is first converted, into one file for each of ``parts``.
         """
         context = engine.context
-        url = f"{ops.STORE}/{self.folder}/"
         quoted_name = f'"{self.private_name}"'
         if self.is_plain:
             self.register_parquet(engine, self.scanned_schema(engine))
@@ -370,6 +368,7 @@ class Table:
             folder.mkdir(parents=True)
             for index, splits in enumerate(parts):
                 self.convert(engine, splits, self.schema.names, folder / f"{index}.arrow")
+            url = f"{ops.STORE}/{self.folder}/"
             context.register_arrow(quoted_name, url, schema=self._with_file_column(self.schema))
         provider = context.table_provider(quoted_name)
         if self.has_file_column:
@@ -451,12 +450,10 @@ class Table:
 
     def _converted_schema(self, read_columns: Collection[str]) -> pa.Schema:
         """Return the schema of a converted file. Unread columns keep their positions, as nulls."""
-        columns = []
-        for column in self.schema:
-            if column.name in read_columns:
-                columns.append(column)
-            else:
-                columns.append(pa.field(column.name, pa.null()))
+        columns = [
+            column if column.name in read_columns else pa.field(column.name, pa.null())
+            for column in self.schema
+        ]
         return self._with_file_column(pa.schema(columns))
 
     def _pad_batch(
@@ -481,6 +478,4 @@ def table_of(scan: ops.Operator, tables: Mapping[int, Table]) -> Table | None:
     number = scan.table
     if number is None:
         number = number_in_path(scan, TABLES_FOLDER)
-    if number is None:
-        return None
-    return tables[number]
+    return None if number is None else tables[number]

@@ -330,9 +330,8 @@ def _unwrap_optimizer_barrier(case: Message) -> Expression | None:
         return None
     left = Parsed.of(condition.operands[0])
     right = Message.decode(condition.operands[-1])
-    left_is_random = left.node is Node.FUNCTION and left.message.text(ScalarUdf.NAME) == "random"
     encoded_two = struct.pack("<d", 2)  # Message cannot decode a float
     right_is_two = any(literal.endswith(encoded_two) for literal in right.repeated(Node.LITERAL))
-    if left_is_random and right_is_two:
+    if left.function_name == "random" and right_is_two:
         return first_branch.repeated(WhenThen.THEN_EXPR)[0]
     return None

@@ -271,14 +271,16 @@ def with_inputs(plan: Plan, inputs: Sequence[Plan]) -> Plan:
     return plan.with_inputs(*inputs) if isinstance(plan, Operator) else plan
 
 
+def rewrite(plan: Plan, change: Callable[[Operator], Plan]) -> Plan:
+    """Replace each operator of one stage with ``change(operator)``, inputs first."""
+    if not isinstance(plan, Operator):
+        return plan
+    return change(plan.with_inputs(*(rewrite(child, change) for child in plan.inputs)))
+
+
 def reads(plan: Plan) -> list[Read]:
     """Return the reads of one stage."""
     return [node for node in walk(plan) if isinstance(node, Read)]
-
-
-def hash_exchanges(plan: Plan) -> list[Exchange]:
-    """Return the exchanges that give a stage its partitioning."""
-    return [node for node in walk(plan) if isinstance(node, Exchange) and node.keys]
 
 
 def depth(plan: Plan) -> int:
@@ -295,7 +297,5 @@ def contains(plan: Plan, *kinds: Kind) -> bool:
 
 def is_random(plan: Plan) -> bool:
     """Whether ``plan`` may call one of DataFusion's volatile functions."""
-    for operator in walk_operators(plan, across=True):
-        if re.search(b"random|uuid", _BARRIER.sub(b"", operator.message.encode())):
-            return True
-    return False
+    messages = (operator.message.encode() for operator in walk_operators(plan, across=True))
+    return any(re.search(b"random|uuid", _BARRIER.sub(b"", message)) for message in messages)

@@ -155,18 +155,10 @@ def output_columns(scan: Operator) -> list[tuple[str, Expression]]:
 
 def _projected_columns(config: Message) -> list[tuple[str, Expression]]:
     projection = config.message(FileScanExecConf.PROJECTION_EXPRS)
-    columns = []
-    for output in projection.messages(ProjectionExprs.PROJECTIONS):
-        name = output.text(ProjectionExpr.ALIAS)
-        expression = output.repeated(ProjectionExpr.EXPR)[0]
-        columns.append((name, expression))
-    return columns
-
-
-def with_output_columns(scan: Operator, positions: Iterable[int]) -> Operator:
-    """Return a copy of a file scan that emits only its output columns at ``positions``."""
-    columns = output_columns(scan)
-    return with_projection(scan, [columns[position] for position in positions])
+    return [
+        (output.text(ProjectionExpr.ALIAS), output.repeated(ProjectionExpr.EXPR)[0])
+        for output in projection.messages(ProjectionExprs.PROJECTIONS)
+    ]
 
 
 def with_projection(scan: Operator, columns: Iterable[tuple[str, Expression]]) -> Operator:
@@ -280,15 +272,13 @@ def first_path(scan: Operator) -> str:
 
 def files_of(scan: Operator) -> list[ScannedFile]:
     """Return each file of a scan once and whole, in the order of the table."""
-    by_path = {}
-    for group in _decode_groups(scan):
-        for file in group:
-            by_path[_path_of(file)] = file
+    by_path = {_path_of(file): file for group in _decode_groups(scan) for file in group}
     files = []
     for path, file in by_path.items():
         size_bytes = file.integer(PartitionedFile.SIZE)
         files.append(ScannedFile(path, size_bytes, None, file.without(PartitionedFile.RANGE)))
-    return sorted(files, key=_base_name)  # a table names its files by their positions
+    # A table names its files by their positions.
+    return sorted(files, key=lambda file: file.path.rpartition("/")[2])
 
 
 def divide_files(files: Sequence[tuple[ScannedFile, int]], count: int) -> list[list[ScannedFile]]:
@@ -312,10 +302,7 @@ def divide_files(files: Sequence[tuple[ScannedFile, int]], count: int) -> list[l
 
 def with_file_groups(scan: Operator, groups: Sequence[Sequence[ScannedFile]]) -> Operator:
     """Return ``scan`` with one partition for each of ``groups``."""
-    message_groups = []
-    for group in groups:
-        message_groups.append([file.message for file in group])
-    return _replace_groups(scan, message_groups)
+    return _replace_groups(scan, ([file.message for file in group] for group in groups))
 
 
 def with_files(scan: Operator, paths: Sequence[str]) -> Operator:
@@ -348,10 +335,6 @@ def with_prefix(scan: Operator, prefix: str) -> Operator:
 
 def _path_of(file: Message) -> str:
     return file.text(PartitionedFile.PATH)
-
-
-def _base_name(file: ScannedFile) -> str:
-    return file.path.rpartition("/")[2]
 
 
 def _decode_groups(scan: Operator) -> list[list[Message]]:

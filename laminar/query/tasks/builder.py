@@ -148,10 +148,8 @@ class TaskBuilder:
 
     def _variants(self) -> list[frozenset[int]]:
         """Return the distinct sets of swapped joins, starting with the empty set."""
-        variants = [frozenset[int]()]
-        for group in chain.from_iterable(self._groups.values()):
-            variants.append(group.swapped_joins)
-        return list(dict.fromkeys(variants))
+        swapped = (group.swapped_joins for group in chain.from_iterable(self._groups.values()))
+        return list(dict.fromkeys([frozenset[int](), *swapped]))
 
     def _make_tasks(
         self, plan_number: int, first_partition: int, partitions: Sequence[_Partition]
@@ -185,11 +183,8 @@ class TaskBuilder:
 
     def _broadcast_bytes(self) -> int:
         """Estimate the memory for the hash tables of the current variant's broadcasts."""
-        total = 0.0
-        for fetch in self._broadcasts:
-            for output in self.outputs[fetch.source.stage]:
-                total += hash_table_bytes(output.rows, output.size_bytes)
-        return int(total)
+        outputs = chain.from_iterable(self.outputs[each.source.stage] for each in self._broadcasts)
+        return int(sum(hash_table_bytes(output.rows, output.size_bytes) for output in outputs))
 
     def _held_files(self, plan: Plan, tasks: Sequence[Task]) -> frozenset[str]:
         """The files of a bound plan whose rows stay in memory. All its ``tasks`` must have room."""
@@ -426,12 +421,8 @@ def _output_partitions(operator: Operator, by_input: list[list[_Partition]]) -> 
 
 def _combine(partitions: Sequence[_Partition]) -> _Partition:
     """Return the partition that reads all of ``partitions``."""
-    feeds: list[Feed] = []
-    group = None
-    for partition in partitions:
-        feeds += partition.feeds
-        if group is None:
-            group = partition.group
+    feeds = chain.from_iterable(partition.feeds for partition in partitions)
+    group = next((partition.group for partition in partitions if partition.group), None)
     size_bytes = sum(partition.size_bytes for partition in partitions)
     return _Partition(tuple(feeds), size_bytes, group)
 

@@ -16,8 +16,6 @@ from typing import NamedTuple
 
 from laminar.batch.scheduling.task_sizes import split_by_size
 from laminar.io.read.dataset import split_of
-from laminar.io.read.file_facts import Piece
-from laminar.io.read.plan import Split
 from laminar.query.inputs.tables import Table
 from laminar.query.plan import scans
 from laminar.query.plan.operators import Operator
@@ -64,10 +62,8 @@ class TableScan:
         columns = tuple(scans.scanned_columns(self.scan))
         feeds: list[tuple[Feed, ...]] = []
         for group in file_groups:
-            links = []
-            for file in group:
-                source = self.table.source_of(file.path)
-                links.append(Link(file.path, source, columns, file.offsets))
+            source_of = self.table.source_of
+            links = (Link(file.path, source_of(file.path), columns, file.offsets) for file in group)
             feeds.append(tuple(links))
         return BoundScan(scans.with_file_groups(self.scan, file_groups), feeds)
 
@@ -88,7 +84,7 @@ class TableScan:
         for task_pieces in pieces_by_task:
             named_splits = []
             local_copies = []
-            for source, file_pieces in groupby(task_pieces, _source_of):
+            for source, file_pieces in groupby(task_pieces, lambda pair: pair[0].source):
                 split = split_of(table.facts[source], [piece for _, piece in file_pieces])
                 name = self.new_file_name("parquet")
                 named_splits.append((name, split))
@@ -117,18 +113,9 @@ class TableScan:
             parts = [self.table.for_task(splits[run.start : run.stop]) for run in runs]
 
         columns = tuple(scans.scanned_columns(self.scan))
-        names = []
-        feeds: list[tuple[Feed, ...]] = []
-        for part in parts:
-            name = self.new_file_name("arrow")
-            names.append(name)
-            feeds.append((Convert(name, part, columns, row_limit),))
-        return BoundScan(scans.with_files(self.scan, names), feeds)
+        feeds = [Convert(self.new_file_name("arrow"), part, columns, row_limit) for part in parts]
+        scan = scans.with_files(self.scan, [feed.name for feed in feeds])
+        return BoundScan(scan, [(feed,) for feed in feeds])
 
     def _files_by_source(self) -> dict[str, ScannedFile]:
         return {self.table.source_of(file.path): file for file in scans.files_of(self.scan)}
-
-
-def _source_of(split_and_piece: tuple[Split, Piece]) -> str:
-    split, _ = split_and_piece
-    return split.source

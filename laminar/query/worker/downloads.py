@@ -83,9 +83,8 @@ class Download:
 
     def _copy_all(self, folder: Path, check_cancelled: Callable[[], None]) -> Path:
         for start in range(0, len(self.files), OPEN_FILES_MAX):
-            copies = []
-            for name, split in self.files[start : start + OPEN_FILES_MAX]:
-                copies.append(_SparseCopy(split, folder / name, check_cancelled))
+            files = self.files[start : start + OPEN_FILES_MAX]
+            copies = [_SparseCopy(split, folder / name, check_cancelled) for name, split in files]
             self._copy_concurrently(copies)
         return folder
 
@@ -94,8 +93,7 @@ class Download:
         missing_by_file = all_results(lambda copy: copy.begin(self.columns), copies)
         missing = []
         for copy, byte_ranges in zip(copies, missing_by_file, strict=True):
-            for byte_range in byte_ranges:
-                missing.append((copy, byte_range))
+            missing += [(copy, byte_range) for byte_range in byte_ranges]
 
         def fetch(request: tuple[_SparseCopy, range]) -> None:
             copy, byte_range = request

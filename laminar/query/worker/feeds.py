@@ -142,9 +142,7 @@ class Piece(NamedTuple):
 
     def of(self, rows: int) -> range:
         """The positions of this piece's rows in a partition of ``rows`` rows."""
-        start = rows * self.number // self.parts
-        stop = rows * (self.number + 1) // self.parts
-        return range(start, stop)
+        return split_evenly(rows, self.parts)[self.number]
 
 
 @dataclass(frozen=True, slots=True)

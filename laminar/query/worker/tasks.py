@@ -208,7 +208,7 @@ class StageWork:
     def _load(self, bound: BoundPlan, engine: Engine, prefix: str, batch_rows: int) -> Any:
         plan = bound.plan
         if batch_rows < self.planned_batch_rows or self.row_bytes >= WIDE_ROW_BYTES:
-            plan = with_views(plan, engine)
+            plan = ops.rewrite(plan, partial(with_views, engine))
         plan = building.with_batch_rows(plan, self.planned_batch_rows, batch_rows)
         with ExitStack() as cleanup:
             return engine.load(_encode_plan(plan, engine, prefix, bound.held, cleanup))
@@ -251,22 +251,12 @@ class _WorkerState:
             return self._engine
 
 
-class _PlanKey(NamedTuple):
-    """The values in which two tasks of a stage must agree to share a loaded plan."""
-
-    job: int
-    plan: int
-    broadcast_digests: tuple[bytes, ...]
-    sole_attempt: int | None
-    """The number of the attempt, if the plan must not be shared."""
-
-
 def _plan_request(attempt: Attempt, task: Task, bound: BoundPlan) -> PlanRequest:
     digests = tuple(attempt.inputs[fetch.portion].digest for fetch in _fetches(bound.shared))
     # A shared top-k would drop rows in favour of those of another attempt, which may be discarded.
     sole_attempt = attempt.number if properties.has_top_k(bound.plan) else None
     return PlanRequest(
-        key=_PlanKey(attempt.job.number, task.plan, digests, sole_attempt),
+        key=(attempt.job.number, task.plan, digests, sole_attempt),
         stage=abs(attempt.task.stage),  # the number is negated if the outputs will be merged
         broadcast_bytes=bound.broadcast_bytes,
         only_scans=not _fetches(task.feeds),

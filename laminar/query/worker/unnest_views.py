@@ -22,16 +22,13 @@ from laminar.query.engine import Engine
 from laminar.query.plan import building, columns
 from laminar.query.plan.expressions import cast, identity_projection
 from laminar.query.plan.fields import Field, Kind, Schema, UnnestExec
-from laminar.query.plan.operators import Expression, Operator, Plan
+from laminar.query.plan.operators import Expression, Operator
 from laminar.query.plan.properties import unnested_positions
 from laminar.query.plan.protobuf import Message
 
 
-def with_views(plan: Plan, engine: Engine) -> Plan:
-    """Rewrite each ``unnest`` of a stage. The types of its output stay the same."""
-    if not isinstance(plan, Operator):
-        return plan
-    plan = plan.with_inputs(*(with_views(child, engine) for child in plan.inputs))
+def with_views(engine: Engine, plan: Operator) -> Operator:
+    """Rewrite ``plan`` if it is an ``unnest``. The types of its output stay the same."""
     if plan.kind is not Kind.UNNEST or not (inputs := columns.output_columns(plan.inputs[0])):
         return plan
     encoded = plan.message.message(UnnestExec.SCHEMA)

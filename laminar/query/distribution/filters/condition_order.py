@@ -19,7 +19,7 @@ from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import MIRRORED, Column, Parsed, binary
 from laminar.query.plan.fallibility import can_fail
 from laminar.query.plan.fields import Kind, Node
-from laminar.query.plan.operators import Expression, Operator, Plan
+from laminar.query.plan.operators import Expression, Operator
 
 COPIED_SHARE_MAX: Final = 0.2
 """DataFusion's threshold: up to this share of passing rows, the next condition sees only those."""
@@ -28,13 +28,11 @@ SCAN_ROWS_MIN: Final = 1_000_000
 """On fewer rows, choosing an order costs more than a small part of what it saves."""
 
 
-def order_conditions(query: QueryContext, plan: Plan) -> Plan:
-    """Reorder the filters directly above the scans of a stage."""
-    if not isinstance(plan, Operator):
-        return plan
+def order_conditions(query: QueryContext, plan: Operator) -> Operator:
+    """Reorder the conditions of ``plan``, if it is a filter directly above a scan."""
     rows = plan.inputs[0] if plan.kind is Kind.FILTER else None
     if not isinstance(rows, Operator) or rows.kind not in ops.FILE_SCANS:
-        return plan.with_inputs(*(order_conditions(query, child) for child in plan.inputs))
+        return plan
     conditions = expressions.conjuncts(properties.filter_condition(plan))
     first = _choose_first(query, rows, conditions)
     others = [condition for condition in conditions if condition not in first]

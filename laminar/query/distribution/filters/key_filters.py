@@ -193,7 +193,4 @@ def _find_filters(plan: Plan, outputs: Mapping[Expression, Expression]) -> Itera
 
 def without_markers(plan: Plan) -> Plan:
     """Remove the markers of a stage."""
-    if not isinstance(plan, Operator):
-        return plan
-    inputs = list(map(without_markers, plan.inputs))
-    return inputs[0] if plan.key_filters else plan.with_inputs(*inputs)
+    return ops.rewrite(plan, lambda node: node.inputs[0] if node.key_filters else node)

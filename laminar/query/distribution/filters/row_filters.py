@@ -19,7 +19,7 @@ from laminar.query.plan.expressions import Column
 from laminar.query.plan.fallibility import can_fail
 from laminar.query.plan.fields import Kind
 from laminar.query.plan.literals import OTHER_TYPE
-from laminar.query.plan.operators import Expression, Operator, Plan
+from laminar.query.plan.operators import Expression, Operator
 
 SELECTIVITY_MAX: Final = 0.03
 """Up to this fraction of passing rows, skipping is faster than decoding."""
@@ -61,15 +61,13 @@ def test_first(query: QueryContext, scan: Operator, conditions: Sequence[Express
     return scans.with_row_filter(scan, [first, *predicates])
 
 
-def add_row_filters(query: QueryContext, plan: Plan) -> Plan:
-    """Let the scans of a stage use their indexes, and late materialization where it may pay off."""
-    if not isinstance(plan, Operator):
-        return plan
-    if plan.kind not in ops.FILE_SCANS:
-        return plan.with_inputs(*(add_row_filters(query, child) for child in plan.inputs))
-    if not scans.has_row_filter(plan) and (conditions := _choose_conditions(query, plan)):
-        plan = test_first(query, plan, conditions)
-    return use_indexes(query, plan)
+def add_row_filters(query: QueryContext, scan: Operator) -> Operator:
+    """Let a scan use its indexes, and late materialization where it may pay off."""
+    if scan.kind not in ops.FILE_SCANS:
+        return scan
+    if not scans.has_row_filter(scan) and (conditions := _choose_conditions(query, scan)):
+        scan = test_first(query, scan, conditions)
+    return use_indexes(query, scan)
 
 
 def _choose_conditions(query: QueryContext, scan: Operator) -> list[Expression]:

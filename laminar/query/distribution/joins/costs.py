@@ -136,5 +136,5 @@ def _is_stored(side: Exchange) -> bool:
     """Whether the files below an exchange already have its partitioning."""
     if not side.is_implied:
         return bool(side.stored_key)
-    below = ops.hash_exchanges(side.input)
+    below = [node for node in ops.walk(side.input) if isinstance(node, Exchange) and node.keys]
     return bool(below) and all(map(_is_stored, below))
