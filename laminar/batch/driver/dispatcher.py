@@ -47,8 +47,10 @@ class Dispatcher:
         self._draining: set[Member] = set()
         """The workers that have received SIGTERM and still have work to hand over."""
 
-        # The state of the current job:
         self._working_directory = ""
+        self._reset_job_state()
+
+    def _reset_job_state(self) -> None:
         self._outputs_by_handle: dict[ShuffleOutput, Output] = {}
         self._copy_originals: dict[int, Output] = {}
         """The output that each running copy duplicates, by the number of the copy."""
@@ -78,11 +80,7 @@ class Dispatcher:
                     member.send(protocol.CancelTask(attempt))
                 member.send(protocol.EndJob())
         self.job = None
-        self._outputs_by_handle = {}
-        self._copy_originals = {}
-        self._inputs = TaskInputs(self.scheduler)
-        self._disk_failure = None
-        self._excluded_names = {}
+        self._reset_job_state()
 
     # -- messages of workers -----------------------------------------------------------------
 

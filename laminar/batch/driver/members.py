@@ -41,7 +41,11 @@ class Member(PoolMember):
         """Whether the worker is drained, and was told to exit."""
         self._unsent, self._outbox = anyio.create_memory_object_stream[bytes](math.inf)
 
-        self.job = 0
+        self.begin_job(0)
+
+    def begin_job(self, number: int) -> None:
+        """Forget what the worker was sent and has reported in its previous job."""
+        self.job = number
         """The number of the job that the worker is in, or 0. The fields below belong to it."""
         self.known_stages: set[int] = set()
         self.known_plans: set[tuple[int, int]] = set()
@@ -54,14 +58,6 @@ class Member(PoolMember):
     def is_starting(self) -> bool:
         """Whether the worker has a machine but is not ready. The supervisor times such a start."""
         return bool(self.worker.process.pid) and not self.address
-
-    def begin_job(self, number: int) -> None:
-        """Forget what the worker was sent and has reported in its previous job."""
-        self.job = number
-        self.known_stages = set()
-        self.known_plans = set()
-        self.input_versions = {}
-        self.progress = None
 
     def limit_attempts(self, deadline: float) -> None:
         """Require all current attempts to end by ``deadline`` at the latest."""

@@ -91,7 +91,6 @@ def _slice_union(union: Operator, runs: Sequence[range]) -> list[Slice]:
 
 
 def _partition_count(plan: Plan) -> int:
-    """Count the partitions of a bound plan."""
     if isinstance(plan, Exchange):
         raise TypeError("a stage cannot contain an exchange")
     if isinstance(plan, Read):
