@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 import pyarrow as pa
 
@@ -13,7 +13,15 @@ from laminar.query.distribution.estimation.plans import Estimator
 from laminar.query.distribution.stage_outputs import Size, StageOutputs
 from laminar.query.inputs.row_groups import RowGroupPruner
 from laminar.query.memory import hash_table_bytes
-from laminar.query.plan.operators import Distribution, Expression, OutputStep, Plan, Read, SortKey
+from laminar.query.plan.operators import (
+    Distribution,
+    Exchange,
+    Expression,
+    OutputStep,
+    Plan,
+    Read,
+    SortKey,
+)
 from laminar.query.worker.key_values import KeyValues
 
 T = TypeVar("T")
@@ -114,6 +122,19 @@ class StageScope:
 
 Steps: TypeAlias = Generator[Stage | None, None, T]
 """A planning coroutine: yields each new stage, or None while it waits for a size; returns ``T``."""
+
+
+class StageRunner(Protocol):
+    """The part of ``stages.StagePlanner`` that joins and filters use."""
+
+    def resolve(self, plan: Plan, scope: StageScope, depth: int) -> Steps[Plan]:
+        """Plan the exchanges of a part of a stage, below ``depth`` levels of operators."""
+
+    def run(self, exchange: Exchange, scope: StageScope, observed: TypedValues) -> Steps[Read]:
+        """Plan the stage below ``exchange``, unless an equal one already computes its rows."""
+
+    def measure(self, read: Read) -> Steps[Measured | None]:
+        """Wait for the stage of ``read``. Returns None if the query is only explained."""
 
 
 def interleave(branches: Iterable[Steps[T]]) -> Steps[list[T]]:

@@ -57,7 +57,7 @@ from laminar.shuffle.sender import ShuffleSender
 from laminar.storage.cloud.retries import forward_warnings, mark_reached
 from laminar.support.error_groups import root_cause
 
-REPORT_INTERVAL_S: Final = 0.5
+COUNTING_REPORT_INTERVAL_S: Final = 0.5
 
 
 def shuffle_config(key: str, budget: Budget) -> ShuffleConfig:
@@ -144,7 +144,7 @@ async def report_counting(pipes: DriverPipes) -> None:
     while True:
         progress = WorkerProgress("counting", 0, 0, 0, 0, 0, rss_bytes(), peak_rss_bytes())
         write_message(pipes, progress)
-        await anyio.sleep(REPORT_INTERVAL_S)
+        await anyio.sleep(COUNTING_REPORT_INTERVAL_S)
 
 
 async def work(

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
 from laminar.query.distribution.filters import row_filters
-from laminar.query.distribution.steps import QueryContext, StageScope, Steps
+from laminar.query.distribution.steps import QueryContext, StageRunner, StageScope, Steps
 from laminar.query.plan import building, columns, expressions, properties, scans
 from laminar.query.plan import operators as ops
 from laminar.query.plan.expressions import UNKNOWN, Column, binary
@@ -27,9 +27,6 @@ from laminar.query.plan.literals import has_literals, literal
 from laminar.query.plan.operators import Exchange, Expression, Operator, Plan
 from laminar.query.plan.protobuf import Message
 from laminar.query.worker.key_values import KeyValues
-
-if TYPE_CHECKING:
-    from laminar.query.distribution.stages import StagePlanner
 
 SCAN_BYTES_MIN: Final = 32 << 20
 """A smaller scan costs less than the stages that find a bound."""
@@ -55,7 +52,7 @@ class _TopK(NamedTuple):
 
 
 def bound_top_k(
-    query: QueryContext, runner: StagePlanner, plan: Operator, scope: StageScope
+    query: QueryContext, runner: StageRunner, plan: Operator, scope: StageScope
 ) -> Steps[Operator]:
     """If ``plan`` needs only the first rows of an order, let its scan skip the others."""
     top_k = _match(query, plan)
@@ -139,7 +136,7 @@ def _scan_keys(top_k: _TopK, batch_rows: int) -> Plan:
 
 
 def _find_bound(
-    query: QueryContext, runner: StagePlanner, top_k: _TopK, scope: StageScope
+    query: QueryContext, runner: StageRunner, top_k: _TopK, scope: StageScope
 ) -> Steps[Expression | None]:
     """Run the query for the k-th key, and return the condition that rows do not sort after it."""
     keys = _scan_keys(top_k, query.batch_rows)

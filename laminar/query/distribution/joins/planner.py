@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from laminar.query.distribution.estimation.conditions import estimate_value
 from laminar.query.distribution.filters import hazards
@@ -34,6 +34,7 @@ from laminar.query.distribution.joins.order import JoinOrder
 from laminar.query.distribution.steps import (
     Measured,
     QueryContext,
+    StageRunner,
     StageScope,
     Steps,
     TypedValues,
@@ -49,9 +50,6 @@ from laminar.query.plan.join_types import (
 )
 from laminar.query.plan.operators import Exchange, KeyFilter, Operator, Plan, Read
 
-if TYPE_CHECKING:
-    from laminar.query.distribution.stages import StagePlanner
-
 FILTER_DEPTH: Final = 4
 """The levels of a stage that are left free for runtime filters."""
 
@@ -65,7 +63,7 @@ class JoinPlanner:
 
     query: QueryContext
     costs: JoinCosts
-    runner: StagePlanner
+    runner: StageRunner
 
     def resolve(self, join: Operator, scope: StageScope, depth: int) -> Steps[Plan]:
         """Plan the exchanges of a join, below ``depth`` levels of operators in its stage."""
