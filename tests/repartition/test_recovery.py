@@ -157,6 +157,7 @@ async def test_an_unresponsive_worker_is_reported_and_replaced(
 ):
     timeouts = Timeouts(check_interval_s=0.25, warning_s=1.0, kill_s=3.0)
     monkeypatch.setattr(worker_slots, "TIMEOUTS", timeouts)
+    monkeypatch.setattr("laminar.batch.request.hosts.TIMEOUTS", timeouts)
     killer = Killer((after(0), 1), signum=signal.SIGSTOP)
     with anyio.fail_after(TEST_LIMIT_S):
         await run_job(spec(source, tmp_path / "out"), killer)
