@@ -11,20 +11,7 @@ from importlib import import_module
 from typing import Any, Final, NoReturn
 
 import laminar
-from laminar.cli.options import (
-    checkpoints,
-    control_plane,
-    doctor,
-    keys,
-    kv,
-    manifest,
-    members,
-    node,
-    run,
-    shuffle,
-    sql,
-    top,
-)
+from laminar.cli.options import control_plane, nodes, operations, shuffle, sql, streaming
 from laminar.cli.options import map as map_options
 from laminar.cli.streams import EXIT_INTERRUPTED, open_closed, print_error, settle
 from laminar.errors import ConfigError
@@ -38,9 +25,9 @@ _DASHBOARD_AT: Final = re.compile(r"(^| )--dashboard(=| [\w.:\[\]-]*:\d+( |$))")
 
 _GROUPS: Final = {
     "batch jobs": (shuffle, map_options, sql),
-    "streaming jobs": (run, checkpoints),
-    "deployment and monitoring": (manifest, top, doctor),
-    "cluster nodes": (node, members, kv, keys),
+    "streaming jobs": (streaming,),
+    "deployment and monitoring": (operations,),
+    "cluster nodes": (nodes,),
     "replicated metadata": (control_plane,),
 }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from laminar.config import ADMIN_ADDR
@@ -37,27 +38,21 @@ def node_settings(arguments: argparse.Namespace) -> dict[str, object]:
 
 def add_settings(parser: argparse.ArgumentParser) -> None:
     """Add the options that ``laminar node`` and ``laminar doctor`` share."""
-    add = parser.add_argument
+    add = partial(add_option, parser)
     add(
-        "--config",
-        metavar="FILE",
-        help="TOML settings file; environment variables (LAMINAR_SEEDS, …) override it, and flags "
+        "--config FILE",
+        "TOML settings file; environment variables (LAMINAR_SEEDS, …) override it, and flags "
         "override both",
     )
-    add(
-        "--seed",
-        action="append",
-        metavar="HOST:PORT",
-        help="address of a seed node; may be repeated",
-    )
-    add("--cluster", metavar="NAME", help="cluster name; must match on all nodes")
-    add("--keys", metavar="FILE", help="shared keyring file; see laminar keys")
+    add("--seed HOST:PORT", "address of a seed node; may be repeated", action="append")
+    add("--cluster NAME", "cluster name; must match on all nodes")
+    add("--keys FILE", "shared keyring file; see laminar keys")
     add(
         "--no-encryption",
+        "with --keys, send rows in clear text; must match on all nodes",
         dest="encryption",
         action="store_false",
         default=None,
-        help="with --keys, send rows in clear text; must match on all nodes",
     )
 
 
@@ -75,45 +70,48 @@ def _addr(text: str) -> str:
 def add_query_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that select the node to query and the output format."""
     add_server_options(parser)
-    parser.add_argument("--json", action="store_true", help="print JSON")
+    add_option(parser, "--json", "print JSON")
 
 
 def add_server_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that select an admin server, and the source of its token."""
-    add = parser.add_argument
+    add = partial(add_option, parser)
     add(
-        "--admin",
-        metavar="HOST:PORT",
+        "--admin HOST:PORT",
+        f"address of the node's admin server (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
         type=_addr,
         default=os.environ.get(ADMIN_VARIABLE, ADMIN_ADDR),
-        help=f"address of the node's admin server (default ${ADMIN_VARIABLE}, or {ADMIN_ADDR})",
     )
+    add("--keys FILE", "the node's keyring file (default $LAMINAR_KEYS_FILE, or this user's key)")
+    add("--config FILE", "a node's settings file, from which to take the keys")
     add(
-        "--keys",
-        metavar="FILE",
-        help="the node's keyring file (default $LAMINAR_KEYS_FILE, or this user's key)",
-    )
-    add("--config", metavar="FILE", help="a node's settings file, from which to take the keys")
-    add(
-        "--token-file",
+        "--token-file FILE",
+        f"file with a token to use instead of keys (default ${TOKEN_VARIABLE})",
         type=os.path.expanduser,
-        metavar="FILE",
         default=os.environ.get(TOKEN_VARIABLE),
-        help=f"file with a token to use instead of keys (default ${TOKEN_VARIABLE})",
     )
 
 
 def add_command(
-    add: Adder, name: str, title: str, description: str, examples: str
+    add: Adder, name: str, title: str, description: str, examples: str, **settings: Any
 ) -> argparse.ArgumentParser:
     """Add the command ``name``, and return its parser."""
-    return add(
-        name,
-        help=title,
-        description=description,
-        epilog=examples,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
+    settings["formatter_class"] = argparse.RawDescriptionHelpFormatter
+    return add(name, help=title, description=description, epilog=examples, **settings)
+
+
+def add_option(section: argparse._ActionsContainer, usage: str, text: str, **settings: Any) -> None:
+    """Add the argument that ``usage`` shows, such as ``--workers N``, with the help ``text``.
+
+    ``N``, ``SIZE`` and ``SECONDS`` are numbers. A flag without a value or choices is a switch.
+    """
+    name, _, metavar = usage.partition(" ")
+    if metavar:
+        parsers = {"N": int, "SIZE": size, "SECONDS": float}
+        settings = {"metavar": metavar, "type": parsers.get(metavar), **settings}
+    elif "choices" not in settings:
+        settings.setdefault("action", "store_true")
+    section.add_argument(name, **{"help": text, **settings})
 
 
 def size(text: str) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from laminar.cli.options.common import Adder, add_command, add_query_options
+from laminar.cli.options.common import Adder, add_command, add_option, add_query_options
 
 STATUS_EXAMPLES: Final = """\
 examples:
@@ -67,7 +67,7 @@ def _add_voters(add: Adder) -> None:
         ("remove", "remove a voter"),
     ):
         action = actions.add_parser(name, help=title)
-        action.add_argument("node", metavar="NODE", help="node id of the voter")
+        add_option(action, "node NODE", "node id of the voter")
         add_query_options(action)
 
 
@@ -86,12 +86,12 @@ def _add_metadata(add: Adder) -> None:
         ("delete", "delete a key"),
     ):
         action = actions.add_parser(name, help=title)
-        action.add_argument("key", metavar="KEY", help="metadata key")
+        add_option(action, "key KEY", "metadata key")
         if name == "set":
-            action.add_argument("value", metavar="VALUE", help="new value")
+            add_option(action, "value VALUE", "new value")
         if name != "get":
-            action.add_argument(
-                "--revision", metavar="N", help="require this revision; 0 requires an absent key"
+            add_option(
+                action, "--revision N", "require this revision; 0 requires an absent key", type=str
             )
         add_query_options(action)
     for name, title in (
@@ -99,22 +99,16 @@ def _add_metadata(add: Adder) -> None:
         ("watch", "list the keys that start with PREFIX, then stream changes"),
     ):
         action = actions.add_parser(name, help=title)
-        action.add_argument(
-            "prefix", metavar="PREFIX", nargs="?", default="", help="key prefix (default: all keys)"
-        )
+        add_option(action, "prefix PREFIX", "key prefix (default: all keys)", nargs="?", default="")
         add_query_options(action)
     _add_recovery(actions.add_parser)
 
 
 def _add_recovery(add: Adder) -> None:
     backup = add("backup", help="save a consistent backup from a running voter")
-    backup.add_argument(
-        "file", type=os.path.expanduser, metavar="FILE", help="backup file to write"
-    )
-    backup.add_argument(
-        "--local",
-        action="store_true",
-        help="save this voter's replica without a quorum; it may lack recent writes",
+    add_option(backup, "file FILE", "backup file to write", type=os.path.expanduser)
+    add_option(
+        backup, "--local", "save this voter's replica without a quorum; it may lack recent writes"
     )
     add_query_options(backup)
     restore = add_command(
@@ -124,9 +118,7 @@ def _add_recovery(add: Adder) -> None:
         "Create a new cluster from a backup. Writes made after the backup are lost.",
         RECOVERY_STEPS.format("Run this on the voter with the lowest id, with an empty folder."),
     )
-    restore.add_argument(
-        "file", type=os.path.expanduser, metavar="FILE", help="backup file to read"
-    )
+    add_option(restore, "file FILE", "backup file to read", type=os.path.expanduser)
     recover = add_command(
         add,
         "recover",
@@ -136,10 +128,6 @@ def _add_recovery(add: Adder) -> None:
         RECOVERY_STEPS.format("Run this on ONE survivor: the one with the most recent log."),
     )
     for action in (restore, recover):
-        action.add_argument(
-            "--config", metavar="FILE", help="the voter's settings (default: LAMINAR_* variables)"
-        )
-        action.add_argument(
-            "--id", metavar="NODE", help="the voter's node id (default: from the settings)"
-        )
-        action.add_argument("--json", action="store_true", help="print JSON")
+        add_option(action, "--config FILE", "the voter's settings (default: LAMINAR_* variables)")
+        add_option(action, "--id NODE", "the voter's node id (default: from the settings)")
+        add_option(action, "--json", "print JSON")

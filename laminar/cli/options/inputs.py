@@ -5,9 +5,11 @@ from __future__ import annotations
 import argparse
 import os
 import re
+from functools import partial
 from typing import Final, get_args
 
 from laminar.cli.arguments import column_list, utf8
+from laminar.cli.options.common import add_option
 from laminar.errors import ConfigError
 from laminar.io.input_options import CsvOptions, InputOptions
 from laminar.io.read.plan import SourceFormat
@@ -17,109 +19,78 @@ _TYPE: Final = re.compile(r"(.+)=([^=]+)", re.DOTALL)
 
 def add_input_options(parser: argparse.ArgumentParser) -> None:
     """Give a command all options of :class:`InputOptions`."""
-    add = parser.add_argument_group("input").add_argument
+    add = partial(add_option, parser.add_argument_group("input"))
     add(
-        "--select",
+        "--select COL[,COL]",
+        "keep only these columns, in this order; the key must be among them",
         action="append",
-        metavar="COL[,COL]",
-        help="keep only these columns, in this order; the key must be among them",
     )
     add(
-        "--where",
-        metavar="SQL",
-        help="keep only rows that match this SQL condition, like \"amount > 0 and country = 'DE'\""
-        "; 7 / 2 is 3.5 here, as in DuckDB, and 7 // 2 is 3",
+        "--where SQL",
+        "keep only rows that match this SQL condition, like \"amount > 0 and country = 'DE'\"; "
+        "7 / 2 is 3.5 here, as in DuckDB, and 7 // 2 is 3",
     )
     add(
         "--union-by-name",
-        action="store_true",
-        help="allow files with different columns; missing columns are filled with nulls",
+        "allow files with different columns; missing columns are filled with nulls",
     )
     add(
         "--input-format",
+        "format of files without a known extension",
         choices=get_args(SourceFormat),
-        help="format of files without a known extension",
     )
     add(
-        "--folder-types",
+        "--folder-types COL=TYPE",
+        "type of a partition folder's column, like zip=text; may be repeated",
         action="append",
-        metavar="COL=TYPE",
-        help="type of a partition folder's column, like zip=text; may be repeated",
     )
     add(
-        "--json-types",
+        "--json-types COL=TYPE",
+        "type of a top-level JSON field, like day=date; may be repeated",
         action="append",
-        metavar="COL=TYPE",
-        help="type of a top-level JSON field, like day=date; may be repeated",
     )
     add(
-        "--bad-rows",
+        "--bad-rows PATH",
+        "skip malformed CSV and JSON rows, and list them in this JSON lines file",
         type=os.path.expanduser,
-        metavar="PATH",
-        help="skip malformed CSV and JSON rows, and list them in this JSON lines file",
     )
-    add = parser.add_argument_group("CSV input").add_argument
+    add = partial(add_option, parser.add_argument_group("CSV input"))
     add(
-        "--csv-delimiter",
-        metavar="CHAR",
-        help="field delimiter: ';', '|', TAB (default: detected from the first lines)",
+        "--csv-delimiter CHAR",
+        "field delimiter: ';', '|', TAB (default: detected from the first lines)",
     )
     add(
-        "--csv-skip",
-        type=int,
+        "--csv-skip N",
+        "number of lines to skip before the header (default: those of a title)",
         default=0,
-        metavar="N",
-        help="number of lines to skip before the header (default: those of a title)",
     )
+    add("--csv-names COL[,COL]", "column names, for files without a header", action="append")
     add(
-        "--csv-names",
+        "--csv-null TEXT",
+        "null marker for all columns, in place of the empty field; may be repeated",
         action="append",
-        metavar="COL[,COL]",
-        help="column names, for files without a header",
     )
+    add("--csv-strict-nulls", "an unquoted empty field or marker is null, and a quoted one is text")
     add(
-        "--csv-null",
+        "--csv-types COL=TYPE",
+        "the type of a column, like zip=text or price='decimal(12,2)'; may be repeated",
         action="append",
-        metavar="TEXT",
-        help="null marker for all columns, in place of the empty field; may be repeated",
     )
-    add(
-        "--csv-strict-nulls",
-        action="store_true",
-        help="an unquoted empty field or marker is null, and a quoted one is text",
-    )
-    add(
-        "--csv-types",
-        action="append",
-        metavar="COL=TYPE",
-        help="the type of a column, like zip=text or price='decimal(12,2)'; may be repeated",
-    )
-    add("--csv-all-text", action="store_true", help="do not infer types")
+    add("--csv-all-text", "do not infer types")
     add(
         "--csv-decimal-comma",
-        action="store_true",
-        help="parse a comma as the decimal separator, as in 1,5 (default: detected)",
+        "parse a comma as the decimal separator, as in 1,5 (default: detected)",
     )
-    add(
-        "--csv-encoding",
-        default="utf-8",
-        metavar="NAME",
-        help="text encoding, like cp1252 (default utf-8)",
-    )
-    add("--csv-quote", default='"', metavar="CHAR", help="quote character, or '' for none")
-    add(
-        "--csv-escape",
-        default="",
-        metavar="CHAR",
-        help="escape character for quotes; Spark writes '\\'",
-    )
+    add("--csv-encoding NAME", "text encoding, like cp1252 (default utf-8)", default="utf-8")
+    add("--csv-quote CHAR", "quote character, or '' for none", default='"')
+    add("--csv-escape CHAR", "escape character for quotes; Spark writes '\\'", default="")
     add(
         "--csv-trim",
+        "remove spaces around fields (default: detected from the header)",
         action=argparse.BooleanOptionalAction,
-        help="remove spaces around fields (default: detected from the header)",
     )
-    add("--csv-thousands", default="", metavar="CHAR", help="thousands separator of numbers")
-    add("--csv-date-order", choices=("dmy", "mdy"), help="how to read dates like 05/01/2026")
+    add("--csv-thousands CHAR", "thousands separator of numbers", default="")
+    add("--csv-date-order", "how to read dates like 05/01/2026", choices=("dmy", "mdy"))
 
 
 def input_options(arguments: argparse.Namespace) -> InputOptions:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from typing import Final
 
-from laminar.cli.options.common import Adder, run_name
+from laminar.cli.options.common import Adder, add_command, add_option, run_name
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.shuffle import add_execution_options, add_job_options
@@ -32,34 +33,25 @@ Exit codes are those of laminar shuffle.
 
 def register(add_parser: Adder) -> None:
     """Add the command and its options."""
-    parser = add_parser(
+    parser = add_command(
+        add_parser,
         "map",
-        help="run a SQL query on each partition of one or more inputs",
-        description=DESCRIPTION,
+        "run a SQL query on each partition of one or more inputs",
+        DESCRIPTION,
+        EXAMPLES,
         usage="%(prog)s --sql QUERY --input NAME=PATH --by NAME=COL --out DIR [options]",
-        epilog=EXAMPLES,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
         conflict_handler="resolve",  # some input options are per input here
     )
-    add = parser.add_argument
-    add("--sql", required=True, metavar="QUERY", help="the query; each input is a table")
+    add = partial(add_option, parser)
+    add("--sql QUERY", "the query; each input is a table", required=True)
     add_named_inputs(parser, with_keys=True)
     add_job_options(parser)
+    add("--per-partition", "allow clauses that apply to each partition separately")
+    add("--resume", "keep the partitions that an interrupted run into --out has finished")
     add(
-        "--per-partition",
-        action="store_true",
-        help="allow clauses that apply to each partition separately",
-    )
-    add(
-        "--resume",
-        action="store_true",
-        help="keep the partitions that an interrupted run into --out has finished",
-    )
-    add(
-        "--resume-name",
+        "--resume-name NAME",
+        "name this run, and resume only a run with the same name, even if its query differed",
         type=run_name,
-        metavar="NAME",
-        help="name this run, and resume only a run with the same name, even if its query differed",
     )
     add_output_options(parser)
     add_execution_options(parser)
@@ -70,7 +62,7 @@ def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> Non
     add_input_options(parser)
     parser.set_defaults(select=None, where=None, csv_types=None, folder_types=None, bad_rows=None)
     parser.set_defaults(json_types=None, dry_run=False, split_hot_keys=False)
-    add = parser.add_argument
+    add = partial(add_option, parser)
     for option, metavar, text in (
         ("input", "NAME=PATH", "a file, folder, glob, table or URI; a NAME may have several"),
         ("by", "NAME=COL[,COL]", "the key of an input"),
@@ -89,17 +81,11 @@ def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> Non
         if not with_keys and option in ("by", "broadcast"):
             continue
         add(
-            f"--{option}",
+            f"--{option} {metavar}",
+            text,
             dest=f"named_{option.replace('-', '_')}",
             action="append",
             default=[],
             required=with_keys and option in ("input", "by"),
-            metavar=metavar,
-            help=text,
         )
-    add(
-        "--partitions",
-        type=int,
-        metavar="N",
-        help="number of partitions (default: from the input size and --memory-limit)",
-    )
+    add("--partitions N", "number of partitions (default: from the input size and --memory-limit)")

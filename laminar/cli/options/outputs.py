@@ -3,73 +3,51 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 
 from laminar.cli.arguments import column_list, utf8
-from laminar.cli.options.common import size
+from laminar.cli.options.common import add_option
 from laminar.errors import ConfigError
 from laminar.io.output_options import OutputOptions
 
 
 def add_output_options(parser: argparse.ArgumentParser) -> None:
     """Add the output options."""
-    add = parser.add_argument_group("files").add_argument
+    add = partial(add_option, parser.add_argument_group("files"))
     add(
-        "--sort-by",
+        "--sort-by COL[,COL]",
+        "sort the rows of each file: 'ts desc, id'; nulls sort last unless you write 'ts nulls "
+        "first', whereas ORDER BY ts DESC in laminar sql puts them first",
         action="append",
         default=[],
-        metavar="COL[,COL]",
-        help="sort the rows of each file: 'ts desc, id'; nulls sort last unless you write 'ts "
-        "nulls first', whereas ORDER BY ts DESC in laminar sql puts them first",
     )
     add(
-        "--partition-by",
+        "--partition-by COL[,COL]",
+        "write Hive-style partition folders, like day=3/. Derive a column with 'date(ts) as day' "
+        "(also year, month, day, hour)",
         action="append",
         default=[],
-        metavar="COL[,COL]",
-        help="write Hive-style partition folders, like day=3/. Derive a column with 'date(ts) as "
-        "day' (also year, month, day, hour)",
     )
+    add("--row-group-rows N", "target number of rows per row group, memory permitting")
+    add("--file-size SIZE", "roll over to a new file at this size")
+    add("--append", "add files to an existing output with the same columns, key and partitions")
     add(
-        "--row-group-rows",
-        type=int,
-        metavar="N",
-        help="target number of rows per row group, memory permitting",
-    )
-    add(
-        "--file-size",
-        type=size,
-        metavar="SIZE",
-        help="roll over to a new file at this size",
-    )
-    add(
-        "--append",
-        action="store_true",
-        help="add files to an existing output with the same columns, key and partitions",
-    )
-    add(
-        "--table",
-        metavar="TABLE",
-        help="commit the output to a table, in one transaction: delta:FOLDER, delta:URI or "
+        "--table TABLE",
+        "commit the output to a table, in one transaction: delta:FOLDER, delta:URI or "
         "iceberg:CATALOG.NAMESPACE.TABLE",
     )
-    add(
-        "--replace-rows",
-        action="store_true",
-        help="replace all existing rows of --table in the same transaction",
-    )
+    add("--replace-rows", "replace all existing rows of --table in the same transaction")
     add(
         "--replace-partitions",
-        action="store_true",
-        help="replace only the partitions that this run writes: those of --table, or the "
+        "replace only the partitions that this run writes: those of --table, or the "
         "--partition-by folders of an existing output",
     )
     add(
-        "--replace-only",
+        "--replace-only COL=VALUE",
+        "replace this partition, even if the run has no rows; rows of other partitions fail the "
+        "run. Repeat it for further partition columns",
         action="append",
         default=[],
-        metavar="COL=VALUE",
-        help="replace this partition, even if the run has no rows; rows of other partitions fail "
-        "the run. Repeat it for further partition columns",
     )
 
 

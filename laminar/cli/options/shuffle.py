@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import argparse
+from functools import partial
 from typing import Final
 
 from laminar.batch.request.options import DASHBOARD_ADDR
-from laminar.cli.options.common import Adder, folder, run_name
+from laminar.cli.options.common import Adder, add_command, add_option, folder, run_name
 from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.workers import add_worker_flags
@@ -32,83 +33,63 @@ written, 129 130 143 stopped by SIGHUP, SIGINT or SIGTERM (and no output)
 
 def register(add_parser: Adder) -> None:
     """Add the command and its options."""
-    shuffle = add_parser(
+    shuffle = add_command(
+        add_parser,
         "shuffle",
-        help="repartition Parquet, Arrow, CSV or JSON files, by key or at random",
-        description="Hash-partition files by one or more columns, so that rows with equal keys "
-        "are in\n"
-        "the same partition. The schema is preserved, and Hive partition folders "
-        "like\n"
-        "day=3 each add a column. The output is committed when the run succeeds; a "
-        "failed\n"
+        "repartition Parquet, Arrow, CSV or JSON files, by key or at random",
+        "Hash-partition files by one or more columns, so that rows with equal keys are in\n"
+        "the same partition. The schema is preserved, and Hive partition folders like\n"
+        "day=3 each add a column. The output is committed when the run succeeds; a failed\n"
         "run publishes nothing.",
+        EXAMPLES,
         usage="%(prog)s INPUT [INPUT ...] (--by COL[,COL] | --seed N) --out DIR [options]",
-        epilog=EXAMPLES,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    add = shuffle.add_argument
+    add = partial(add_option, shuffle)
     add(
-        "inputs",
+        "inputs INPUT",
+        "Parquet, Arrow IPC, CSV or JSON lines files, Delta or Iceberg tables, folders, globs, or "
+        "URIs (file:, s3:, gs:, az:, hdfs:, iceberg:CATALOG.NAMESPACE.TABLE)",
         nargs="+",
-        metavar="INPUT",
-        help="Parquet, Arrow IPC, CSV or JSON lines files, Delta or Iceberg tables, folders, "
-        "globs, or URIs (file:, s3:, gs:, az:, hdfs:, iceberg:CATALOG.NAMESPACE.TABLE)",
     )
     add(
-        "--by",
+        "--by COL[,COL]",
+        "key columns; may be repeated. Quote names with commas or surrounding spaces as in CSV: "
+        "--by '\"a, b\",c'. With only --partition-by, the rows of a folder are in one partition",
         action="append",
         default=[],
-        metavar="COL[,COL]",
-        help="key columns; may be repeated. Quote names with commas or surrounding spaces as in "
-        "CSV: --by '\"a, b\",c'. With only --partition-by, the rows of a folder are in one "
-        "partition",
     )
-    add("--partitions", type=int, default=16, metavar="N", help="number of partitions (default 16)")
+    add("--partitions N", "number of partitions (default 16)", default=16)
     add_job_options(shuffle)
     add(
-        "--seed",
-        type=int,
-        metavar="N",
-        help="instead of --by: put the rows in a random order, in partitions of equal size; the "
-        "same files and seed always give the same order",
+        "--seed N",
+        "instead of --by: put the rows in a random order, in partitions of equal size; the same "
+        "files and seed always give the same order",
     )
     add(
         "--hash",
+        "hash function (default laminar); with spark or iceberg, the partitions are that engine's "
+        "buckets, and spark also prints the CREATE TABLE statement",
         default="laminar",
         choices=HASH_NAMES,
-        help="hash function (default laminar); with spark or iceberg, the partitions are that "
-        "engine's buckets, and spark also prints the CREATE TABLE statement",
     )
-    add(
-        "--dry-run",
-        action="store_true",
-        help="show the inputs, outputs and memory needs without writing anything",
-    )
+    add("--dry-run", "show the inputs, outputs and memory needs without writing anything")
     add(
         "--split-hot-keys",
-        action="store_true",
-        help="spread skewed partitions over all workers; each such partition is written as "
-        "several files, part-00007-…",
+        "spread skewed partitions over all workers; each such partition is written as several "
+        "files, part-00007-…",
     )
-    add = shuffle.add_argument_group("resuming").add_argument
+    add = partial(add_option, shuffle.add_argument_group("resuming"))
+    add("--resume", "resume an interrupted run of the same command")
     add(
-        "--resume",
-        action="store_true",
-        help="resume an interrupted run of the same command",
-    )
-    add(
-        "--resume-name",
+        "--resume-name NAME",
+        "name this run, and resume only an interrupted run with the same name",
         type=run_name,
-        metavar="NAME",
-        help="name this run, and resume only an interrupted run with the same name",
     )
     add(
-        "--save-every",
-        type=float,
+        "--save-every SECONDS",
+        "minimum interval between resume checkpoints; a shorter run writes one file per partition "
+        "(default 120)",
         default=120.0,
-        metavar="SECONDS",
-        help="minimum interval between resume checkpoints; a shorter run writes one file per "
-        "partition (default 120)",
     )
     add_input_options(shuffle)
     add_output_options(shuffle)
@@ -117,20 +98,18 @@ def register(add_parser: Adder) -> None:
 
 def add_job_options(parser: argparse.ArgumentParser) -> None:
     """Add the main options that all batch jobs share."""
-    add = parser.add_argument
+    add = partial(add_option, parser)
     add(
-        "--out",
+        "--out DIR",
+        "output folder or object storage URI (s3://, gs://, az://); must be empty or not exist. "
+        "Optional with --table",
         type=folder,
-        metavar="DIR",
-        help="output folder or object storage URI (s3://, gs://, az://); must be empty or not "
-        "exist. Optional with --table",
     )
-    add("--overwrite", action="store_true", help="replace an earlier output of this command")
-    add("--format", default="parquet", choices=["parquet", "arrow"], help="output format")
+    add("--overwrite", "replace an earlier output of this command")
+    add("--format", "output format", default="parquet", choices=["parquet", "arrow"])
     add(
-        "--compression",
-        metavar="CODEC",
-        help="parquet: snappy (default), zstd, lz4, gzip, brotli, none; "
+        "--compression CODEC",
+        "parquet: snappy (default), zstd, lz4, gzip, brotli, none; "
         "arrow: none (default), lz4, zstd",
     )
 
@@ -138,23 +117,21 @@ def add_job_options(parser: argparse.ArgumentParser) -> None:
 def add_execution_options(parser: argparse.ArgumentParser, *, json_help: str = JSON_HELP) -> None:
     """Add the options for the workers and the reports of a batch job."""
     add_worker_flags(parser)
-    add = parser.add_argument_group("reporting").add_argument
+    add = partial(add_option, parser.add_argument_group("reporting"))
     add(
         "--dashboard",
+        "serve a web dashboard on localhost and print its URL",
         action="store_const",
         const=DASHBOARD_ADDR,
-        help="serve a web dashboard on localhost and print its URL",
     )
     add(
-        "--dashboard-listen",
+        "--dashboard-listen HOST:PORT",
+        "serve the dashboard at this address, without encryption",
         dest="dashboard",
-        metavar="HOST:PORT",
-        help="serve the dashboard at this address, without encryption",
     )
     add(
-        "--report",
-        metavar="FILE.html",
-        help="write the dashboard's page to this file when the job ends, also if it fails",
+        "--report FILE.html",
+        "write the dashboard's page to this file when the job ends, also if it fails",
     )
-    add("--json", action="store_true", help=json_help)
-    add("--quiet", action="store_true", help="suppress progress and the summary")
+    add("--json", json_help)
+    add("--quiet", "suppress progress and the summary")

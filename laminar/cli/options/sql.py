@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import argparse
+from functools import partial
 from typing import Final
 
-from laminar.cli.options.common import Adder
+from laminar.cli.options.common import Adder, add_command, add_option
 from laminar.cli.options.map import add_named_inputs
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.shuffle import add_execution_options, add_job_options
@@ -27,34 +27,29 @@ Exit codes are those of laminar shuffle.
 
 def register(add_parser: Adder) -> None:
     """Add the command and its options."""
-    parser = add_parser(
+    parser = add_command(
+        add_parser,
         "sql",
-        help="run a SQL query across workers",
-        description=DESCRIPTION,
+        "run a SQL query across workers",
+        DESCRIPTION,
+        EXAMPLES,
         usage="%(prog)s QUERY [--input NAME=PATH] [--out DIR] [options]",
-        epilog=EXAMPLES,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
         conflict_handler="resolve",  # some input options are per input here
     )
-    parser.add_argument(
-        "query",
-        metavar="QUERY",
-        help="the query, after any CREATE VIEW statements; each input is a table",
-    )
+    add = partial(add_option, parser)
+    add("query QUERY", "the query, after any CREATE VIEW statements; each input is a table")
     add_named_inputs(parser, with_keys=False)
-    parser.add_argument(
-        "--param",
+    add(
+        "--param NAME=VALUE",
+        'the value of $NAME: JSON, such as 5, true, null, [1,2] or "007", or else text',
         action="append",
         default=[],
-        metavar="NAME=VALUE",
-        help='the value of $NAME: JSON, such as 5, true, null, [1,2] or "007", or else text',
     )
-    parser.add_argument(
-        "--time-zone",
-        metavar="ZONE",
-        help="the zone of all timestamps that have one, like Europe/Berlin (default: their own)",
+    add(
+        "--time-zone ZONE",
+        "the zone of all timestamps that have one, like Europe/Berlin (default: their own)",
     )
     add_job_options(parser)
-    parser.add_argument("--explain", action="store_true", help="print the stages; run nothing")
+    add("--explain", "print the stages; run nothing")
     add_output_options(parser)
     add_execution_options(parser, json_help="print JSON: the summary, or without --out each row")

@@ -5,15 +5,13 @@ from __future__ import annotations
 import argparse
 from collections.abc import Iterable
 from dataclasses import Field, fields
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from laminar.batch.request.worker_options import HostingOptions, WorkerOptions
-from laminar.cli.options.common import size
+from laminar.cli.options.common import add_option
 from laminar.config.shuffle import TLS_ONLY
 
 Group = TypeVar("Group", bound=HostingOptions)
-
-_PARSERS_BY_METAVAR: Final = {"N": int, "SIZE": size, "SECONDS": float}
 
 
 def add_worker_flags(parser: argparse.ArgumentParser) -> None:
@@ -29,14 +27,9 @@ def add_hosting_flags(parser: argparse.ArgumentParser) -> None:
     encryption = section.add_mutually_exclusive_group()
     for option in fields(HostingOptions):
         _add_flags(encryption if option.name == "encryption" else section, [option])
-    encryption.add_argument(
-        "--tls-only",
-        dest="encryption",
-        action="store_const",
-        const=TLS_ONLY,
-        default=True,
-        help="encrypt with the records of TLS itself, instead of faster, larger ones",
-    )
+    text = "encrypt with the records of TLS itself, instead of faster, larger ones"
+    settings = {"action": "store_const", "const": TLS_ONLY, "default": True}
+    add_option(encryption, "--tls-only", text, dest="encryption", **settings)
 
 
 def parsed_options(group: type[Group], arguments: argparse.Namespace) -> Group:
@@ -47,10 +40,10 @@ def parsed_options(group: type[Group], arguments: argparse.Namespace) -> Group:
 
 def _add_flags(section: argparse._ArgumentGroup, options: Iterable[Field[Any]]) -> None:
     for option in options:
-        if option.metadata["flag"] is None:
-            continue
-        flag, _, metavar = option.metadata["flag"].partition(" ")
-        settings = {"help": option.metadata["description"], **option.metadata["argument"]}
-        if metavar:
-            settings.update(metavar=metavar, type=_PARSERS_BY_METAVAR.get(metavar))
-        section.add_argument(flag, dest=option.name, default=option.default, **settings)
+        if (usage := option.metadata["flag"]) is not None:
+            settings = {
+                "dest": option.name,
+                "default": option.default,
+                **option.metadata["argument"],
+            }
+            add_option(section, usage, option.metadata["description"], **settings)
