@@ -7,15 +7,13 @@ import random
 import secrets
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
 from typing import Final, Self
 
 import anyio
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.messages import LEASE_NOT_FOUND, Header, Json, Response, text
-from laminar.cluster.etcd.snapshot import read_range
-from laminar.cluster.etcd.statistics import EtcdCounters
-from laminar.cluster.etcd.version import check_layout
 from laminar.config import EtcdConfig, MetadataConfig
 from laminar.errors import (
     ConflictError,
@@ -51,13 +49,13 @@ _MARKERS_S: Final = 3600
 """How long markers outlive the last transaction that uses them, at most."""
 
 
+@dataclass(slots=True)
 class _Marker:
     """See :mod:`laminar.metadata.etcd_requests`. One transaction uses it at a time."""
 
-    def __init__(self, lease: int) -> None:
-        self.name = secrets.token_hex(8)
-        self.revision = 0
-        self.lease = lease
+    lease: int
+    name: str = field(default_factory=lambda: secrets.token_hex(8))
+    revision: int = 0
 
 
 class EtcdMetadata:
@@ -69,8 +67,7 @@ class EtcdMetadata:
     def __init__(self, etcd: EtcdConfig, config: MetadataConfig, rng: random.Random) -> None:
         self._etcd, self._config = etcd, config
         self._layout = MetadataLayout(etcd.prefix)
-        self._client = EtcdClient(etcd, None, rng, EtcdCounters())
-        self._layout_checked = False
+        self._client = EtcdClient(etcd, rng=rng)
         self._markers: list[_Marker] = []
         """Idle markers."""
         self._marker_lease, self._marker_lease_until = 0, -math.inf
@@ -88,21 +85,16 @@ class EtcdMetadata:
         self._tasks.cancel_scope.cancel()
         await leave(self._stack, exc)
 
-    async def _check_layout(self) -> None:
-        if not self._layout_checked:  # on first use, because opening the store needs no etcd
-            await check_layout(self._client, self._etcd.prefix)
-            self._layout_checked = True
-
     async def _call(self, method: str, request: Json) -> Response:
-        await self._check_layout()
-        return await self._client.call(method, request)
+        with _unavailable():
+            await self._client.check_layout()  # only now, because opening the store needs no etcd
+            return await self._client.call(method, request)
 
     # -- reading ----------------------------------------------------------------------------------
 
     async def get(self, key: str) -> Item | None:
         check_key(key, self._config)
-        with _unavailable():
-            answer = await self._call("kv/range", {"key": text(self._layout.key(key))})
+        answer = await self._call("kv/range", {"key": text(self._layout.key(key))})
         return items(self._layout, answer.kvs).get(key)
 
     async def scan(self, prefix: str = "") -> dict[str, Item]:
@@ -112,10 +104,8 @@ class EtcdMetadata:
 
     async def _read_all(self, prefix: str) -> tuple[Header, dict[str, Item]]:
         """Return etcd's cluster id and revision, and a snapshot of the keys at that revision."""
-        await self._check_layout()
-        answer = await read_range(
-            self._client, self._layout.range(prefix), self._etcd.page_keys_max
-        )
+        await self._client.check_layout()
+        answer = await self._client.read_range(self._layout.range(prefix))
         return answer.header, items(self._layout, answer.kvs)
 
     @asynccontextmanager
@@ -164,32 +154,31 @@ class EtcdMetadata:
         lease: LeaseId = NO_LEASE,
     ) -> int:
         check_transaction(changes, when, self._config)
-        with _unavailable():
-            marker = await self._take_marker()
-            path = self._layout.marker(marker.name)
-            while True:
-                ids = path, marker.revision, marker.lease
-                request = transaction(self._layout, *ids, changes, when, lease)
-                try:
-                    answer = await self._call("kv/txn", request)
-                except KvRefusedError as error:
-                    if error.code != LEASE_NOT_FOUND:
-                        raise
-                    self._marker_lease_until = -math.inf
-                    raise MetadataUnavailableError("etcd has lost a lease: try again") from error
-                if answer.succeeded:
-                    inner = answer.nested("response_txn")[0]
-                    marker.revision = answer.header.revision
-                    break
-                # An earlier attempt already ran and wrote the marker.
-                entries = answer.nested("response_range")[0].kvs
-                if not entries:
-                    self._marker_lease_until = -math.inf
-                    raise MetadataUnavailableError("etcd has lost its data: the outcome is unknown")
-                marker.revision = entries[0].mod_revision
-                if entries[0].value == DONE:
-                    inner = Response(succeeded=True)
-                    break
+        marker = await self._take_marker()
+        path = self._layout.marker(marker.name)
+        while True:
+            ids = path, marker.revision, marker.lease
+            request = transaction(self._layout, *ids, changes, when, lease)
+            try:
+                answer = await self._call("kv/txn", request)
+            except KvRefusedError as error:
+                if error.code != LEASE_NOT_FOUND:
+                    raise
+                self._marker_lease_until = -math.inf
+                raise MetadataUnavailableError("etcd has lost a lease: try again") from error
+            if answer.succeeded:
+                inner = answer.nested("response_txn")[0]
+                marker.revision = answer.header.revision
+                break
+            # An earlier attempt already ran and wrote the marker.
+            entries = answer.nested("response_range")[0].kvs
+            if not entries:
+                self._marker_lease_until = -math.inf
+                raise MetadataUnavailableError("etcd has lost its data: the outcome is unknown")
+            marker.revision = entries[0].mod_revision
+            if entries[0].value == DONE:
+                inner = Response(succeeded=True)
+                break
         self._markers.append(marker)
         if inner.succeeded:
             return marker.revision
@@ -214,15 +203,14 @@ class EtcdMetadata:
         check_duration(duration_s)
 
         async def grant() -> LeaseId:
-            with _unavailable():
-                lease = LeaseId(await self._grant(duration_s))
-                sign = {"key": text(self._layout.lease(lease)), "lease": str(lease)}
-                try:
-                    await self._call("kv/put", sign)
-                except KvRefusedError as error:
-                    if error.code != LEASE_NOT_FOUND:
-                        raise
-                    return await grant()  # it expired during a failover
+            lease = LeaseId(await self._grant(duration_s))
+            sign = {"key": text(self._layout.lease(lease)), "lease": str(lease)}
+            try:
+                await self._call("kv/put", sign)
+            except KvRefusedError as error:
+                if error.code != LEASE_NOT_FOUND:
+                    raise
+                return await grant()  # it expired during a failover
             return lease
 
         timeout_s = max(self._config.request_timeout_s, 2 * self._etcd.request_timeout_s)
@@ -237,17 +225,14 @@ class EtcdMetadata:
             yield lease
 
     async def _renew(self, lease: LeaseId) -> bool:
-        with _unavailable():
-            answer = await self._call("lease/keepalive", {"ID": str(lease)})
-        return answer.ttl_s > 0
+        return (await self._call("lease/keepalive", {"ID": str(lease)})).ttl_s > 0
 
     async def _end(self, lease: LeaseId) -> None:
-        with _unavailable():
-            try:
-                await self._call("lease/revoke", {"ID": str(lease)})
-            except KvRefusedError as error:
-                if error.code != LEASE_NOT_FOUND:  # it has already expired
-                    raise
+        try:
+            await self._call("lease/revoke", {"ID": str(lease)})
+        except KvRefusedError as error:
+            if error.code != LEASE_NOT_FOUND:  # it has already expired
+                raise
 
 
 @contextmanager

@@ -6,7 +6,6 @@ import pytest
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.messages import text
-from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
 from tests import etcd_server
 
@@ -27,7 +26,7 @@ async def test_a_client_outlasts_enabling_authentication_and_losing_its_token(et
     config = EtcdConfig(endpoints=(etcd.endpoint,), username="root", password="secret")
     user = {"name": "root", "password": "secret"}
     key = {"key": text(b"key")}
-    async with EtcdClient(config, None, Random(0), EtcdCounters()) as client:
+    async with EtcdClient(config, None, Random(0)) as client:
         await client.call("auth/user/add", user)  # "authentication is not enabled"
         await client.call("auth/user/grant", {"user": "root", "role": "root"})
         await client.call("auth/enable", {})

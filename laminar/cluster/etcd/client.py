@@ -16,7 +16,17 @@ from typing import Any, Final, Self, TypeAlias
 import anyio
 import httpx2
 
-from laminar.cluster.etcd.messages import TRANSIENT, Json, Response, parse, text
+from laminar.cluster.etcd.layout import VERSION, Layout
+from laminar.cluster.etcd.messages import (
+    OUT_OF_RANGE,
+    TRANSIENT,
+    Json,
+    Page,
+    Response,
+    page,
+    parse,
+    text,
+)
 from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
 from laminar.config.secret_file import read_secret
@@ -29,6 +39,7 @@ from laminar.errors import (
 )
 from laminar.net.certificates import trusting
 from laminar.support.backoff import backoff_s
+from laminar.support.format_versions import check_version
 
 Transport: TypeAlias = Callable[[], httpx2.AsyncBaseTransport]
 """Factory of the HTTP transport for one event loop."""
@@ -52,13 +63,15 @@ class EtcdClient:
     def __init__(
         self,
         config: EtcdConfig,
-        transport: Transport | None,
-        rng: random.Random,
-        counters: EtcdCounters,
+        transport: Transport | None = None,
+        rng: random.Random | None = None,
+        counters: EtcdCounters | None = None,
     ) -> None:
-        self._config = config
-        self._rng = rng
-        self._counters = counters
+        self.config = config
+        self.layout = Layout(config.prefix)
+        self.counters = counters or EtcdCounters()
+        self._rng = rng or random.Random()
+        self._is_layout_checked = False
         self._member = 0
         self._transport = transport
         self._attempt_s = config.request_timeout_s / min(len(config.endpoints), _ATTEMPTS_MAX)
@@ -67,15 +80,14 @@ class EtcdClient:
         """Empty when etcd has authentication disabled."""
 
     async def __aenter__(self) -> Self:
-        """Open a pool of connections."""
-        config = self._config
+        config = self.config
         custom = config.ca or config.certificate
         # Ignore proxies and credentials from the environment.
         self._http = httpx2.AsyncClient(
             # Loading the system's CA certificates dominates the setup time.
             verify=trusting(config.ca, config.certificate, config.key)
             if custom
-            else any(url.startswith("https:") for url in self._config.endpoints),
+            else any(url.startswith("https:") for url in self.config.endpoints),
             transport=self._transport() if self._transport else None,
             trust_env=False,
             # A member without a leader then fails requests and watches instead of staying silent.
@@ -86,19 +98,18 @@ class EtcdClient:
         return self
 
     async def __aexit__(self, *error: Any) -> None:
-        """Close all connections."""
         await self._http.__aexit__(*error)
 
     async def pause(self, attempt: int) -> None:
         """Wait after failed attempt number ``attempt`` (from 0)."""
-        config = self._config
+        config = self.config
         pause_s = backoff_s(attempt, config.backoff_initial_s, config.backoff_max_s, self._rng)
         await anyio.sleep(pause_s)
 
     async def monitor(self) -> None:
         """Probe the current member while streams are open: a frozen one looks like an idle one."""
-        request = {"key": text(f"{self._config.prefix}/".encode()), "serializable": True}
-        while len(self._config.endpoints) > 1:
+        request = {"key": text(f"{self.config.prefix}/".encode()), "serializable": True}
+        while len(self.config.endpoints) > 1:
             await anyio.sleep(self._attempt_s)
             if self._streams:
                 # A failed attempt ends the streams, and their owners report lasting errors.
@@ -113,7 +124,7 @@ class EtcdClient:
         :class:`~laminar.errors.ProtocolError` when the response is invalid.
         """
         last: Exception | None = None
-        with anyio.move_on_after(self._config.request_timeout_s):
+        with anyio.move_on_after(self.config.request_timeout_s):
             for attempt in count():
                 try:
                     async with self._attempt(method, request, None) as response:
@@ -122,9 +133,61 @@ class EtcdClient:
                     last = error
                 await self.pause(attempt)
         raise KvUnavailableError(
-            f"etcd at {', '.join(self._config.endpoints)} did not respond to {method} within "
-            f"{self._config.request_timeout_s:g} s" + (f"; last attempt: {last}" if last else "")
+            f"etcd at {', '.join(self.config.endpoints)} did not respond to {method} within "
+            f"{self.config.request_timeout_s:g} s" + (f"; last attempt: {last}" if last else "")
         ) from last
+
+    async def check_layout(self) -> None:
+        """Refuse a newer layout under the prefix; record the version if none is stored yet."""
+        if self._is_layout_checked:
+            return
+        name = f"{self.config.prefix}.format"
+        key = {"key": text(name.encode())}
+        entries = (await self.call("kv/range", key)).kvs
+        if not entries:
+            absent = {**key, "target": "CREATE", "result": "EQUAL", "create_revision": "0"}
+            put = {"request_put": {**key, "value": text(b"%d" % VERSION)}}
+            await self.call("kv/txn", {"compare": [absent], "success": [put]})
+            entries = (await self.call("kv/range", key)).kvs
+        for entry in entries:
+            value = entry.value[:20]
+            if not value.isdigit():
+                raise ConfigError(f"the etcd key {name} holds {value!r}: use another etcd.prefix")
+            check_version("etcd layout", f"the prefix {self.config.prefix}", int(value), VERSION)
+        self._is_layout_checked = True
+
+    async def read_node_keys(self, bounds: Json | None = None) -> Page:
+        """The keys of all nodes, or those within ``bounds``."""
+        found = page(await self.read_range(bounds or self.node_keys), self.layout)
+        self.counters.strange_keys += found.unrecognized
+        return found
+
+    @property
+    def node_keys(self) -> Json:
+        """The bounds of the keys of all nodes."""
+        start, end = self.layout.everything
+        return {"key": text(start), "range_end": text(end)}
+
+    async def read_range(self, bounds: Json) -> Response:
+        """A range response with all keys within ``bounds``, read in pages at one revision."""
+        while True:
+            try:
+                return await self._read_pages({**bounds, "limit": str(self.config.page_keys_max)})
+            except KvRefusedError as error:
+                # The revision was compacted between two pages: retry at the current one.
+                if error.code != OUT_OF_RANGE:
+                    raise
+
+    async def _read_pages(self, request: Json) -> Response:
+        first = answer = await self.call("kv/range", request)
+        # Pin the first page's revision: the headers of later pages may be newer.
+        request["revision"] = str(first.header.revision)
+        entries = list(first.kvs)
+        while answer.more and answer.kvs:
+            request["key"] = text(entries[-1].key + b"\0")
+            answer = await self.call("kv/range", request)
+            entries += answer.kvs
+        return Response(first.header, tuple(entries))
 
     @asynccontextmanager
     async def stream(
@@ -167,7 +230,7 @@ class EtcdClient:
     ) -> AsyncIterator[httpx2.Response]:
         """One request to the current member. A failure makes the next member current."""
         member = self._member
-        endpoint = self._config.endpoints[member % len(self._config.endpoints)]
+        endpoint = self.config.endpoints[member % len(self.config.endpoints)]
         scope = anyio.move_on_after(self._attempt_s)
         if idle_s is not None:
             self._streams.add(scope)
@@ -181,7 +244,7 @@ class EtcdClient:
         except (httpx2.TransportError, OSError) as error:  # TLS alerts arrive as OSError
             self._fail_over(member)
             what = ": ".join(filter(None, (type(error).__name__, _text(error))))
-            if endpoint.startswith("https:") and not self._config.certificate:
+            if endpoint.startswith("https:") and not self.config.certificate:
                 # The reset of a rejected connection can overtake the alert that explains it.
                 what += "; if etcd requires a client certificate, set etcd.certificate and etcd.key"
             raise KvUnavailableError(f"{endpoint}: {what}") from error
@@ -190,7 +253,7 @@ class EtcdClient:
                 self._fail_over(member)
             elif not any(reason in str(error) for reason in _STALE_TOKEN):
                 raise
-            elif self._config.username:
+            elif self.config.username:
                 self._token = None
             else:
                 advice = "set etcd.username and etcd.password_file"
@@ -203,7 +266,7 @@ class EtcdClient:
             raise KvUnavailableError(f"{endpoint} is unresponsive")
 
     async def _authenticate(self, endpoint: str) -> None:
-        config = self._config
+        config = self.config
         if not config.username or self._token is not None:
             return
         file = config.password_file
@@ -262,18 +325,18 @@ class EtcdClient:
         return body
 
     def _check_size(self, size: int) -> None:
-        if size > self._config.response_bytes_max:
+        if size > self.config.response_bytes_max:
             raise ProtocolError(
                 "etcd",
-                f"an etcd response exceeds {self._config.response_bytes_max} bytes; raise "
+                f"an etcd response exceeds {self.config.response_bytes_max} bytes; raise "
                 "response_bytes_max or lower page_keys_max",
             )
 
     def _fail_over(self, member: int) -> None:
-        self._counters.attempts_failed += 1
+        self.counters.attempts_failed += 1
         if member == self._member:  # concurrent failures must not rotate back to the same member
             self._member += 1
-            if len(self._config.endpoints) > 1:
+            if len(self.config.endpoints) > 1:
                 for stream in self._streams:
                     stream.cancel()
 

@@ -15,12 +15,9 @@ from anyio.abc import TaskGroup
 
 from laminar.cluster.backup_thread import BackupThread
 from laminar.cluster.etcd.client import EtcdClient, Transport
-from laminar.cluster.etcd.layout import Layout
 from laminar.cluster.etcd.lease import LeasedKeys
-from laminar.cluster.etcd.messages import Change, page, text
-from laminar.cluster.etcd.snapshot import read_all
-from laminar.cluster.etcd.statistics import EtcdCounters, EtcdStatistics
-from laminar.cluster.etcd.version import check_layout
+from laminar.cluster.etcd.messages import Change, text
+from laminar.cluster.etcd.statistics import EtcdStatistics
 from laminar.cluster.etcd.watch import EtcdWatch
 from laminar.cluster.kv import VALUE_BYTES_MAX, KvEvent, check_key, check_value
 from laminar.cluster.kv_watcher import KvWatcher
@@ -67,22 +64,17 @@ class EtcdKv:
         Raises :class:`~laminar.errors.ConfigError` when ``node`` is not a valid node id.
         """
         self._node = node_id(node)
-        self._config = config if config is not None else EtcdConfig()
-        self._counters = EtcdCounters()
-        self._layout = Layout(self._config.prefix)
-        rng = rng if rng is not None else random.Random()
-        self._client = EtcdClient(self._config, transport, rng, self._counters)
-        self._spare_client = EtcdClient(self._config, transport, rng, self._counters)
+        config = config or EtcdConfig()
+        self._client = EtcdClient(config, transport, rng)
+        self._spare_client = EtcdClient(config, transport, rng, self._client.counters)
         self._backup = BackupThread(
             "laminar-etcd",
             self._renew_lease,
             time.monotonic,
-            lag_s_max=self._config.lease_s * LAG_LEASES_MAX,
-            busy_timeout_s=self._config.busy_timeout_s,
+            lag_s_max=config.lease_s * LAG_LEASES_MAX,
+            busy_timeout_s=config.busy_timeout_s,
         )
-        self._slot = LeasedKeys(
-            self._node, self._client, self._layout, self._config.lease_s, self._counters
-        )
+        self._slot = LeasedKeys(self._node, self._client)
         self._watches: dict[KvWatcher, EtcdWatch] = {}
         self._tasks: TaskGroup | None = None
         self._stack = AsyncExitStack()
@@ -105,7 +97,7 @@ class EtcdKv:
         self._entered = True
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._client)
-            await check_layout(self._client, self._config.prefix)
+            await self._client.check_layout()
             await self._slot.take_lease()
             self._tasks = await stack.enter_async_context(anyio.create_task_group())
             self._tasks.start_soon(self._slot.keep_lease)
@@ -141,19 +133,15 @@ class EtcdKv:
         self._apply_own_change(*await self._slot.delete(key))
 
     async def read_from(self, node: str, key: str) -> str | None:
-        path = self._layout.key(node_id(node), key)
+        path = self._client.layout.key(node_id(node), key)
         self._check_open()
-        found = page(await self._client.call("kv/range", {"key": text(path)}), self._layout)
-        self._counters.strange_keys += found.unrecognized
+        found = await self._client.read_node_keys({"key": text(path)})
         return found.changes[0].value if found.changes else None
 
     async def scan(self, prefix: str = "") -> dict[NodeId, dict[str, str]]:
         self._check_open()
-        everything = await read_all(
-            self._client, self._layout, self._config.page_keys_max, self._counters
-        )
         found: dict[NodeId, dict[str, str]] = {}
-        for change in everything.changes:
+        for change in (await self._client.read_node_keys()).changes:
             node, key = change.cell
             if change.value is not None and key.startswith(prefix):
                 found.setdefault(node, {})[key] = change.value
@@ -163,20 +151,18 @@ class EtcdKv:
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[KvEvent]]:
         tasks = self._check_open()
         watcher = KvWatcher(prefix)
-        watch = EtcdWatch(watcher, self._client, self._layout, self._config, self._counters)
-        scope = anyio.CancelScope()
-        self._watches[watcher] = watch
-        tasks.start_soon(self._run, watch, scope)
+        watch = self._watches[watcher] = EtcdWatch(watcher, self._client)
+        tasks.start_soon(watch.run)
         try:
             yield watcher
         finally:
             del self._watches[watcher]
-            scope.cancel()
+            watch.scope.cancel()
             watcher.close()
 
     def statistics(self) -> EtcdStatistics:
         """Return a snapshot of the counters."""
-        counters = asdict(self._counters)
+        counters = asdict(self._client.counters)
         return EtcdStatistics(keys=len(self._slot), watches=len(self._watches), **counters)
 
     def _renew_lease(self) -> None:
@@ -188,13 +174,9 @@ class EtcdKv:
         async with self._spare_client as client:
             await self._slot.renew(client)
 
-    async def _run(self, watch: EtcdWatch, scope: anyio.CancelScope) -> None:
-        with scope:
-            await watch.run()
-
     def _apply_own_change(self, store: int, change: Change) -> None:
         for watch in self._watches.values():
-            watch.own(store, change)
+            watch.view.own(store, change)
 
     def _check_open(self) -> TaskGroup:
         if self._tasks is None:

@@ -15,9 +15,7 @@ from typing import Final
 import anyio
 
 from laminar.cluster.etcd.client import EtcdClient
-from laminar.cluster.etcd.layout import Layout
 from laminar.cluster.etcd.messages import LEASE_NOT_FOUND, Change, Json, text
-from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.errors import ClosedError, KvRefusedError, KvUnavailableError, ProtocolError
 from laminar.model import NodeId
 
@@ -32,19 +30,9 @@ _logger: Final = logging.getLogger("laminar.etcd")
 class LeasedKeys:
     """The keys of ``node``. Changes are serialized, so the last one wins."""
 
-    def __init__(
-        self,
-        node: NodeId,
-        client: EtcdClient,
-        layout: Layout,
-        lease_s: int,
-        counters: EtcdCounters,
-    ) -> None:
-        self._node = node
-        self._client = client
-        self._layout = layout
-        self._lease_s = lease_s
-        self._counters = counters
+    def __init__(self, node: NodeId, client: EtcdClient) -> None:
+        self._node, self._client, self._counters = node, client, client.counters
+        self._lease_s = client.config.lease_s
         self._keys: dict[str, str] = {}
         self._lease = NO_LEASE
         self._renewed_at = 0.0
@@ -52,7 +40,6 @@ class LeasedKeys:
         self._turn = anyio.Lock()
 
     def __len__(self) -> int:
-        """Number of keys."""
         return len(self._keys)
 
     async def write(self, key: str, value: str) -> tuple[int, Change]:
@@ -75,7 +62,7 @@ class LeasedKeys:
         async with self._turn:
             # Remove it first: if the request fails, a new lease must not restore the key.
             self._keys.pop(key, None)
-            path = self._layout.key(self._node, key)
+            path = self._client.layout.key(self._node, key)
             header = (await self._client.call("kv/deleterange", {"key": text(path)})).header
             return header.cluster_id, Change((self._node, key), None, header.revision)
 
@@ -112,29 +99,25 @@ class LeasedKeys:
 
     @contextmanager
     def _outages_noted(self) -> Iterator[None]:
-        """Record whether etcd is reachable, based on the outcome of the block."""
+        """Record whether etcd is reachable; log the beginning and the end of an outage."""
         try:
             yield
         except (KvUnavailableError, KvRefusedError, ProtocolError) as error:
             # The next renewal retries; writes in the meantime raise their own errors.
             self._counters.renewals_failed += 1
-            self._note_outage(error)
+            if self._counters.up:
+                _logger.warning(
+                    "cannot renew the etcd lease of %s: %s. Peers declare it dead %d s after the "
+                    "last renewal; retrying",
+                    self._node,
+                    error,
+                    self._lease_s,
+                )
+            self._counters.up = False
         else:
-            self._note_outage(None)
-
-    def _note_outage(self, error: Exception | None) -> None:
-        """Log the beginning and the end of an outage, once each."""
-        was_up, self._counters.up = self._counters.up, error is None
-        if error is not None and was_up:
-            _logger.warning(
-                "cannot renew the etcd lease of %s: %s. Peers declare it dead %d s after the last "
-                "renewal; retrying",
-                self._node,
-                error,
-                self._lease_s,
-            )
-        elif error is None and not was_up:
-            _logger.info("the etcd lease of %s is restored", self._node)
+            if not self._counters.up:
+                _logger.info("the etcd lease of %s is restored", self._node)
+            self._counters.up = True
 
     async def _renew(self, client: EtcdClient) -> bool:
         """Send a keepalive; return whether the lease is still valid."""
@@ -162,7 +145,7 @@ class LeasedKeys:
 
     async def _put(self, key: str, value: str) -> tuple[int, Change]:
         request: Json = {
-            "key": text(self._layout.key(self._node, key)),
+            "key": text(self._client.layout.key(self._node, key)),
             "value": text(value.encode()),
             "lease": str(self._lease),
         }

@@ -11,6 +11,8 @@ import anyio
 from anyio.abc import TaskGroup
 
 from laminar.cluster.gossip.ping import ping
+from laminar.cluster.kv import SHUFFLE_ADDR_KEY
+from laminar.config import EtcdConfig
 from laminar.errors import (
     ConfigError,
     KvRefusedError,
@@ -24,10 +26,10 @@ from laminar.net.datagram import DatagramNetwork
 from laminar.net.udp import UdpNetwork
 from laminar.node.config import NodeConfig
 from laminar.node.doctor.diagnosis import Answer, Findings, not_left
-from laminar.node.doctor.published_addresses import published
 from laminar.node.doctor.status import decode
 from laminar.node.keys import NodeKeys
 from laminar.security.user_key import gossip_keyring
+from laminar.support.extras import missing_extra
 from laminar.wire.credentials import Credentials
 from laminar.wire.probe import Prober
 
@@ -145,3 +147,23 @@ class Doctor:
             return await ping(addr, *settings, self._timeout_s, full_size=full_size) is not None
         except StreamError:  # this machine cannot send to that address
             return False
+
+
+async def published(config: EtcdConfig) -> dict[NodeId, str]:
+    """Return the raw ``shuffle:addr`` of every node under the prefix. Writes nothing.
+
+    Raises :class:`~laminar.errors.KvUnavailableError`, :class:`~laminar.errors.KvRefusedError`
+    and :class:`~laminar.errors.ProtocolError` as :class:`~laminar.cluster.etcd.EtcdKv` does, and
+    :class:`~laminar.errors.ConfigError` if the ``etcd`` extra is not installed.
+    """
+    try:
+        from laminar.cluster.etcd.client import EtcdClient
+    except ImportError as error:
+        raise missing_extra("etcd", "etcd", error) from error
+    async with EtcdClient(config) as client:
+        found = await client.read_node_keys()
+    return {
+        change.cell[0]: change.value
+        for change in found.changes
+        if change.cell[1] == SHUFFLE_ADDR_KEY and change.value is not None
+    }

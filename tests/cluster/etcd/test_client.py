@@ -14,7 +14,6 @@ from anyio.streams.tls import TLSStream
 
 from laminar.cluster.etcd.client import EtcdClient
 from laminar.cluster.etcd.messages import Response
-from laminar.cluster.etcd.statistics import EtcdCounters
 from laminar.config import EtcdConfig
 from laminar.errors import ConfigError, KvRefusedError, KvUnavailableError, ProtocolError
 from laminar.testing.certificates import Authority
@@ -43,9 +42,7 @@ def client(*responses, requests=None):
             raise scripted
         return scripted()
 
-    return EtcdClient(
-        CONFIG, lambda: httpx2.MockTransport(handle), random.Random(1), EtcdCounters()
-    )
+    return EtcdClient(CONFIG, lambda: httpx2.MockTransport(handle), random.Random(1))
 
 
 def response(status, *chunks, then=None):
@@ -84,7 +81,7 @@ async def test_transient_failure_is_retried_on_the_next_member(failure):
     requests = []
     async with client(failure, failure, good(more=True), requests=requests) as etcd:
         assert await etcd.call("kv/range", {}) == Response(more=True)
-        assert etcd._counters.attempts_failed == 2
+        assert etcd.counters.attempts_failed == 2
     assert [request.url.host for request in requests] == ["one", "two", "one"]
 
 
@@ -187,7 +184,7 @@ async def test_untrusted_https_certificate_is_refused(tmp_path):
         )
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(listener.serve, serve)
-            async with EtcdClient(config, None, random.Random(1), EtcdCounters()) as etcd:
+            async with EtcdClient(config, None, random.Random(1)) as etcd:
                 with pytest.raises(KvUnavailableError, match="CERTIFICATE_VERIFY_FAILED"):
                     async with etcd.stream("watch", {}, TEST_LIMIT_S):
                         pass
@@ -204,9 +201,7 @@ def test_concurrent_calls_skip_a_frozen_member_once():
         return good()()
 
     async def scenario(simulation):
-        etcd = EtcdClient(
-            CONFIG, lambda: httpx2.MockTransport(handle), simulation.rng, EtcdCounters()
-        )
+        etcd = EtcdClient(CONFIG, lambda: httpx2.MockTransport(handle), simulation.rng)
         async with etcd, anyio.create_task_group() as tasks:
             for _ in range(2):
                 tasks.start_soon(etcd.call, "kv/range", {})

@@ -64,7 +64,7 @@ def settings(server, **changes):
 
 def short_timeout(kv):
     """For calls that must fail; the others may be slow on a busy machine."""
-    return patch.object(kv._client, "_config", replace(kv._client._config, request_timeout_s=0.2))
+    return patch.object(kv._client, "config", replace(kv._client.config, request_timeout_s=0.2))
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 
 from laminar.config import EtcdConfig
 from laminar.errors import ConfigError
-from laminar.node.doctor.published_addresses import published
+from laminar.node.doctor.doctor import published
 from tests.wiring import limited
 
 
