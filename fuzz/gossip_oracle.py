@@ -209,7 +209,7 @@ class GossipOracle:
         expect(len(slot.keys) <= most, "too many keys")
         keys = slot.keys
         entries = list(keys._entries.values())
-        held = [*keys._entries.items(), *(keys._stale or {}).items()]
+        held = list(keys._all_entries())
         size = sum(len(key.encode()) + len((entry.value or "").encode()) for key, entry in held)
         expect(keys.size_bytes == size, "bytes are miscounted")
         expect(

@@ -33,23 +33,20 @@ class InMemoryKv:
         Raises :class:`~laminar.errors.ConfigError` when ``node`` is not a valid node id.
         """
         self._node = node_id(node)
-        self._store = _Store()
+        self._slots: dict[NodeId, dict[str, str]] = {}
+        self._watchers = KvWatchers()
 
     @classmethod
     @checks_arguments()
     def cluster(cls, nodes: Iterable[str]) -> dict[str, Self]:
         """Return a handle for each of ``nodes``, all on one new store."""
-        store = _Store()
-        return {name: cls._on(store, name) for name in map(node_id, nodes)}
+        store = cls("unused")
+        return {name: store.for_node(name) for name in nodes}
 
     def for_node(self, node: str) -> Self:
         """Return the handle of another node on the same store."""
-        return self._on(self._store, node_id(node))
-
-    @classmethod
-    def _on(cls, store: _Store, node: NodeId) -> Self:
-        handle = cls(node)
-        handle._store = store
+        handle = type(self)(node)
+        handle._slots, handle._watchers = self._slots, self._watchers
         return handle
 
     @property
@@ -65,47 +62,29 @@ class InMemoryKv:
     async def write(self, key: str, value: str) -> None:
         check_value(check_key(key), value)
         await checkpoint()
-        self._store.set(self._node, key, value)
+        self._slots.setdefault(self._node, {})[key] = value
+        self._watchers.changed(self._node, key, value)
 
     async def delete(self, key: str) -> None:
         await checkpoint()
-        self._store.remove(self._node, key)
+        slot = self._slots.get(self._node, {})
+        if slot.pop(key, None) is not None:
+            if not slot:
+                del self._slots[self._node]
+            self._watchers.changed(self._node, key, None)
 
     async def read_from(self, node: str, key: str) -> str | None:
         await checkpoint()
-        return self._store.slots.get(node_id(node), {}).get(key)
+        return self._slots.get(node_id(node), {}).get(key)
 
     async def scan(self, prefix: str = "") -> dict[NodeId, dict[str, str]]:
         await checkpoint()
-        return self._store.scan(prefix)
-
-    def watch(self, prefix: str = "") -> AbstractAsyncContextManager[AsyncIterator[KvEvent]]:
-        return self._store.watchers.watch(prefix, self._store.slots)
-
-
-class _Store:
-    """All slots of a cluster, and their watchers."""
-
-    def __init__(self) -> None:
-        self.slots: dict[NodeId, dict[str, str]] = {}
-        self.watchers = KvWatchers()
-
-    def set(self, node: NodeId, key: str, value: str) -> None:
-        self.slots.setdefault(node, {})[key] = value
-        self.watchers.changed(node, key, value)
-
-    def remove(self, node: NodeId, key: str) -> None:
-        slot = self.slots.get(node, {})
-        if slot.pop(key, None) is None:
-            return
-        if not slot:
-            del self.slots[node]
-        self.watchers.changed(node, key, None)
-
-    def scan(self, prefix: str) -> dict[NodeId, dict[str, str]]:
         found: dict[NodeId, dict[str, str]] = {}
-        for node, slot in self.slots.items():
+        for node, slot in self._slots.items():
             keys = {key: value for key, value in slot.items() if key.startswith(prefix)}
             if keys:
                 found[node] = keys
         return found
+
+    def watch(self, prefix: str = "") -> AbstractAsyncContextManager[AsyncIterator[KvEvent]]:
+        return self._watchers.watch(prefix, self._slots)

@@ -63,15 +63,15 @@ async def test_two_watchers_each_get_everything():
 async def test_a_closed_watch_is_forgotten_by_the_store():
     kv = InMemoryKv("a")
     async with kv.watch():
-        assert len(kv._store.watchers._watchers) == 1
-    assert not kv._store.watchers._watchers
+        assert len(kv._watchers._watchers) == 1
+    assert not kv._watchers._watchers
 
 
 async def test_a_node_without_keys_leaves_nothing_behind():
     kv = InMemoryKv("a")
     await kv.write("k", "1")
     await kv.delete("k")
-    assert not kv._store.slots
+    assert not kv._slots
 
 
 async def test_the_suite_finds_a_store_that_forgets_deletions():

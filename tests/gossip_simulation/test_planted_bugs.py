@@ -7,9 +7,8 @@ import pytest
 from laminar.cluster.gossip.codec import MessageWriter
 from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.dns_cache import DnsCache
-from laminar.cluster.gossip.duplicate_id import DuplicateIdDetector, Verdict
 from laminar.cluster.gossip.heartbeat_digest import HeartbeatDigest
-from laminar.cluster.gossip.own_incarnation import OwnIncarnation
+from laminar.cluster.gossip.own_incarnation import DuplicateIdDetector, OwnIncarnation, Verdict
 from laminar.cluster.gossip.versioned_map import VersionedMap
 from laminar.cluster.gossip.view import View
 from laminar.errors import NodeIdTakenError

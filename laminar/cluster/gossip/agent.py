@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Self
+from typing import Self, TypeVar
 
 import anyio
 
@@ -39,6 +39,8 @@ from laminar.security.user_key import UserKeyring, gossip_keyring, loopback_only
 from laminar.support.async_only import AsyncOnly
 from laminar.support.time_slice import thread_clock
 from laminar.support.watching import Watchers
+
+_T = TypeVar("_T")
 
 LOOKUPS_MAX = 4
 """Maximum number of concurrent DNS lookups."""
@@ -124,6 +126,7 @@ class GossipAgent(AsyncOnly):
         with closed_on_error(sock):
             # A simulation has a single thread and a virtual clock.
             clock = thread_clock() if isinstance(sock, UdpSocket) else anyio.current_time
+            self._now = clock
             self._core = shared = SharedCore(self._make_core(sock.local_addr, clock()), clock)
             if isinstance(self.keyring, UserKeyring) and reaches_beyond_loopback(sock.local_addr):
                 remedy = "set keys_file or shuffle.keys (for a GossipAgent, pass a keyring)"
@@ -143,7 +146,7 @@ class GossipAgent(AsyncOnly):
         self._stopped = anyio.Event()
         self._leave_acknowledged = anyio.Event()
         self._dispatch_events()
-        tasks.start_soon(self._receive_loop, sock)
+        tasks.start_soon(self._receive_loop)
         tasks.start_soon(self._tick_loop)
         tasks.start_soon(self._resolve_loop)
         return self
@@ -159,21 +162,19 @@ class GossipAgent(AsyncOnly):
                 self._stopped.set()
                 if self._backup is not None:
                     self._backup.thread.stop()
-                self._require_socket().close()
+                _opened(self._socket).close()
 
     # -- public API -------------------------------------------------------------------------------
 
     @property
     def kv(self) -> GossipKv:
         """The keys of all nodes."""
-        if self._kv is None:
-            raise ClosedError("GossipAgent.kv is available only inside the `async with` block")
-        return self._kv
+        return _opened(self._kv)
 
     @property
     def local_addr(self) -> str:
         """The listening address, ``host:port``."""
-        return self._require_socket().local_addr
+        return _opened(self._socket).local_addr
 
     @property
     def incarnation(self) -> Incarnation:
@@ -232,12 +233,8 @@ class GossipAgent(AsyncOnly):
 
     def seal_statistics(self) -> SealStatistics:
         """Return a snapshot of the datagram encryption counters."""
-        if self._sealer is None:
-            raise ClosedError(
-                "GossipAgent statistics are available only inside the `async with` block"
-            )
         with self._require_core():
-            return self._sealer.statistics()
+            return _opened(self._sealer).statistics()
 
     @property
     def network_errors(self) -> dict[str, int]:
@@ -246,8 +243,8 @@ class GossipAgent(AsyncOnly):
 
     # -- tasks ------------------------------------------------------------------------------------
 
-    async def _receive_loop(self, sock: DatagramSocket) -> None:
-        shared = self._require_core()
+    async def _receive_loop(self) -> None:
+        shared, sock = self._require_core(), _opened(self._socket)
         while True:
             try:
                 source, datagram = await sock.receive()
@@ -270,12 +267,7 @@ class GossipAgent(AsyncOnly):
             with anyio.CancelScope(deadline=self._wakes_at):
                 await self._wake.wait()
             self._wake = anyio.Event()
-            outgoing: list[Outgoing] = []
-            with shared as core:
-                now = shared.now()
-                if now >= core.due:
-                    core.set_clock(time.time_ns(), now)
-                    outgoing = core.on_tick(now, self._rng)
+            outgoing = shared.tick_if_due(self._rng)
             self._dispatch_events()
             await self._send(outgoing)
 
@@ -310,7 +302,7 @@ class GossipAgent(AsyncOnly):
         self._dispatch_events()
 
     async def _send(self, outgoing: Sequence[Outgoing]) -> None:
-        sock = self._require_socket()
+        sock = _opened(self._socket)
         for addr, datagram in outgoing:
             try:
                 await sock.send_to(addr, datagram)
@@ -328,7 +320,7 @@ class GossipAgent(AsyncOnly):
                 core.leave(self._now())
             self._dispatch_events()
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._receive_loop, self._require_socket())
+                tasks.start_soon(self._receive_loop)
                 tasks.start_soon(self._tick_loop)
                 await self._leave_acknowledged.wait()
                 tasks.cancel_scope.cancel()
@@ -341,22 +333,14 @@ class GossipAgent(AsyncOnly):
             raise ConfigError(
                 f"peers cannot connect to {addr}: set `advertise` to a reachable address"
             )
+        salt = secrets.token_bytes(SALT_BYTES)
         self._sealer = DatagramSealer(
-            self._cluster,
-            self._node,
-            secrets.token_bytes(SALT_BYTES),
-            self.keyring,
-            self._datagrams,
+            self._cluster, self._node, salt, self.keyring, self._datagrams
         )
         wall_ns = time.time_ns()
+        incarnation = Incarnation(wall_ns if self._incarnation is None else self._incarnation)
         return GossipCore(
-            self._node,
-            addr,
-            Incarnation(wall_ns if self._incarnation is None else self._incarnation),
-            self._sealer,
-            self._config,
-            wall_ns=wall_ns,
-            now=now,
+            self._node, addr, incarnation, self._sealer, self._config, wall_ns=wall_ns, now=now
         )
 
     def _dispatch_events(self) -> None:
@@ -378,17 +362,11 @@ class GossipAgent(AsyncOnly):
             else:
                 self._watchers.changed(event.node, event)
 
-    def _now(self) -> float:
-        return self._require_core().now()
-
     def _require_core(self) -> SharedCore:
-        if self._core is None:
-            raise ClosedError("a GossipAgent must be used inside its `async with` block")
-        return self._core
+        return _opened(self._core)
 
-    def _require_socket(self) -> DatagramSocket:
-        if self._socket is None:
-            raise ClosedError(
-                "the address of a GossipAgent is available only inside the `async with` block"
-            )
-        return self._socket
+
+def _opened(part: _T | None) -> _T:
+    if part is None:
+        raise ClosedError("a GossipAgent must be used inside its `async with` block")
+    return part

@@ -46,6 +46,15 @@ class SharedCore:
     def __exit__(self, *_: object) -> None:
         self._lock.release()
 
+    def tick_if_due(self, rng: Random) -> list[Outgoing]:
+        """Run the core's due work, and return the datagrams to send."""
+        with self as core:
+            now = self.now()
+            if now < core.due:
+                return []
+            core.set_clock(time.time_ns(), now)
+            return core.on_tick(now, rng)
+
 
 class BackupDriver:
     """Drives a core over ``sock`` whenever the event loop is overdue."""
@@ -85,10 +94,7 @@ class BackupDriver:
                 if received is None:
                     break
                 outgoing += core.on_datagram(*received, self._shared.now(), self._rng)
-            now = self._shared.now()
-            if now >= core.due:
-                core.set_clock(time.time_ns(), now)
-                outgoing += core.on_tick(now, self._rng)
+            outgoing += self._shared.tick_if_due(self._rng)
             for event in core.take_events():
                 key = (event.node, event.key if isinstance(event, KvEvent) else None)
                 self._missed.pop(key, None)  # reinsert, so that the latest is delivered last

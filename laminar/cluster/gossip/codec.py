@@ -144,7 +144,6 @@ def decode(payload: bytes) -> Message:
 
 
 def _reason(payload: bytes) -> str:
-    """Why ``payload`` cannot be read."""
     try:
         return "malformed" if _version_decoder.decode(payload).v == VERSION else "version"
     except (MsgspecError, ValueError, RecursionError):

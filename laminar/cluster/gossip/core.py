@@ -26,8 +26,15 @@ from laminar.cluster.gossip.messages import Digest, Forgotten, Hint, Kind, Messa
 from laminar.cluster.gossip.own_incarnation import OwnIncarnation
 from laminar.cluster.gossip.peer_selection import PeerSelection
 from laminar.cluster.gossip.phi_accrual import Liveness
-from laminar.cluster.gossip.slot import ADDR_KEY, GUEST_KEY, LEFT_KEY, RESERVED_PREFIX, Slot
-from laminar.cluster.gossip.slot_limits import check_capacity, check_writable
+from laminar.cluster.gossip.slot import (
+    ADDR_KEY,
+    GUEST_KEY,
+    LEFT_KEY,
+    RESERVED_PREFIX,
+    Slot,
+    check_capacity,
+    check_writable,
+)
 from laminar.cluster.gossip.statistics import GossipStatistics
 from laminar.cluster.gossip.view import Event, View
 from laminar.cluster.kv import KEY_LENGTH_MAX
@@ -332,7 +339,6 @@ class GossipCore:
         return out
 
     def _next_round(self, now: float, rng: Random) -> float:
-        """When the round after the one at ``now`` is due."""
         pause = self._config.interval_s * rng.uniform(1 - JITTER, 1 + JITTER)
         if self._own.state is MemberState.LEFT:
             return now + pause / LEAVING_ROUNDS
@@ -375,26 +381,19 @@ class GossipCore:
         except ProtocolError as error:
             self._view.drops[error.reason] += 1
             return []
-        return self._take_in(source, sender, message, len(datagram), now, rng)
+        answer = Answer(self._builder, sender, source, message, len(datagram))
+        return self._take_in(answer, now, rng)
 
-    def _take_in(
-        self,
-        source: str,
-        sender: NodeId,
-        message: Message,
-        size_bytes: int,
-        now: float,
-        rng: Random,
-    ) -> list[Outgoing]:
+    def _take_in(self, answer: Answer, now: float, rng: Random) -> list[Outgoing]:
+        sender, message = answer.sender, answer.message
         view, uptime = self._view, self.health.uptime(now)
         view.expire(now)
         sender_slot = view.slots.get(sender)
         if sender_slot is not None and sender_slot.addr is not None:
-            view.dns.record_source(sender_slot.addr, source)
+            view.dns.record_source(sender_slot.addr, answer.source)
         if self._own.state is MemberState.JOINING and message.digests:  # a UDP ping has no digest
             view.set_state(self._own, MemberState.ALIVE, uptime)
             self._broadcasts.queue_heartbeat(self.node)
-        answer = Answer(self._builder, view, sender, source, message, size_bytes)
         for hint in message.hints:
             self._take_hint(hint, answer, uptime, rng)
         for notice in message.forgotten:
@@ -409,7 +408,7 @@ class GossipCore:
                 answer.miss(incomplete)
             if self._own.never_issued(delta):
                 self._incarnation.renew(rng)
-        self._compare(sender, message, answer, uptime, rng)
+        self._compare(answer, uptime, rng)
         if message.kind is Kind.PUSH and self._detector.pings.extra_intervals == 0:
             self._note_known(message)
         out = answer.finish(now, uptime, rng)
@@ -443,10 +442,9 @@ class GossipCore:
             )
         return merged
 
-    def _compare(
-        self, sender: NodeId, message: Message, answer: Answer, uptime: float, rng: Random
-    ) -> None:
+    def _compare(self, answer: Answer, uptime: float, rng: Random) -> None:
         """Compare the sender's view with the local one, and apply its heartbeats if they match."""
+        sender, message = answer.sender, answer.message
         sender_slot = self._view.slots.get(sender)
         if message.heartbeats is None:
             # Digests of others instead of heartbeats: the views differ.

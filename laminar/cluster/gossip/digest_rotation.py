@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from random import Random
 
 from laminar.model import NodeId
@@ -42,15 +42,11 @@ class Rotation:
 
     def take(self, fits: Callable[[NodeId], bool]) -> None:
         """Offer nodes in turn until one does not fit, or each was offered once."""
-        for node in self._round():
-            if not fits(node):
-                break
-            self._next += 1
-
-    def _round(self) -> Iterator[NodeId]:
         for _ in range(len(self._order)):
             self._next %= len(self._order)
-            yield self._order[self._next]
+            if not fits(self._order[self._next]):
+                break
+            self._next += 1
 
     def _swap(self, a: int, b: int) -> None:
         order, place = self._order, self._place

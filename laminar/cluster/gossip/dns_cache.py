@@ -8,24 +8,21 @@ datagrams counts as one of its addresses.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from math import inf
 
 from laminar.net.address import ip_version
 
 
+@dataclass(slots=True)
 class _Entry:
-    """The cache entry of one name."""
-
-    __slots__ = ("due", "found", "source", "turn")
-
-    def __init__(self) -> None:
-        self.found: tuple[str, ...] = ()
-        """Result of the last successful lookup."""
-        self.source: str | None = None
-        """Source address of the member's latest datagram."""
-        self.due = -inf
-        """When the name is to be looked up again."""
-        self.turn = 0
+    found: tuple[str, ...] = ()
+    """Result of the last successful lookup."""
+    source: str | None = None
+    """Source address of the member's latest datagram."""
+    due: float = -inf
+    """When the name is to be looked up again."""
+    turn: int = 0
 
     @property
     def addrs(self) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ import struct
 from bisect import bisect_left
 from collections.abc import Mapping
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Final
 
 from laminar.cluster.gossip.messages import NUMBER_MAX, TAG_BYTES, Heartbeats
@@ -20,6 +21,7 @@ from laminar.cluster.gossip.slot import Slot
 from laminar.model import NodeId
 
 _ROW: Final = struct.Struct(">QQB")
+_name: Final = attrgetter("node")
 _RANGE: Final = 16
 """Number of distinct values in four bits."""
 
@@ -98,10 +100,6 @@ class HeartbeatDigest:
             self._hash = blake2b(b"".join(map(_row, self._order))).digest()
             self._fresh = True
         return self._order
-
-
-def _name(slot: Slot) -> NodeId:
-    return slot.node
 
 
 def _row(slot: Slot) -> bytes:

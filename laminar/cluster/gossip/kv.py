@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from anyio.lowlevel import checkpoint
 
 from laminar.cluster.gossip.backup import SharedCore
+from laminar.cluster.gossip.core import GossipCore
 from laminar.cluster.gossip.slot import RESERVED_PREFIX
 from laminar.cluster.kv import KvEvent
 from laminar.cluster.kv_watcher import KvWatchers
@@ -47,35 +48,30 @@ class GossipKv:
         See :meth:`ClusterKv.write`. Raises :class:`~laminar.errors.NodeIdTakenError` once
         another node has taken this one's id.
         """
-        self._check_running()
-        with self._core as core:
+        with self._running() as core:
             core.write(key, value, self._core.now(), ttl_s)
         self._notify()
         await checkpoint()
 
     async def delete(self, key: str) -> None:
-        self._check_running()
-        with self._core as core:
+        with self._running() as core:
             core.delete(key, self._core.now())
         self._notify()
         await checkpoint()
 
     async def read_from(self, node: str, key: str) -> str | None:
-        self._check_running()
         await checkpoint()
-        with self._core as core:
+        with self._running() as core:
             return core.read(node_id(node), key, self._core.now())
 
     async def scan(self, prefix: str = "") -> dict[NodeId, dict[str, str]]:
-        self._check_running()
         await checkpoint()
-        with self._core as core:
+        with self._running() as core:
             return core.scan(prefix, self._core.now())
 
     @asynccontextmanager
     async def watch(self, prefix: str = "") -> AsyncIterator[AsyncIterator[KvEvent]]:
-        self._check_running()
-        with self._core as core:
+        with self._running() as core:
             known = core.scan(prefix, self._core.now())
         async with self._watchers.watch(prefix, known) as events:
             yield events
@@ -85,8 +81,10 @@ class GossipKv:
         if not event.key.startswith(RESERVED_PREFIX):
             self._watchers.changed(event.node, event.key, event.value)
 
-    def _check_running(self) -> None:
+    @contextmanager
+    def _running(self) -> Iterator[GossipCore]:
         with self._core as core:
             if core.error is not None:
                 # A new instance: re-raising the stored one could make it its own context.
                 raise NodeIdTakenError(str(core.error))
+            yield core

@@ -237,19 +237,14 @@ class Answer:
     def __init__(
         self,
         builder: MessageBuilder,
-        view: View,
         sender: NodeId,
         source: str,
         message: Message,
         size_bytes: int,
     ) -> None:
         """``size_bytes`` is the size of the datagram from ``source`` that held the message."""
-        self._builder = builder
-        self._view = view
-        self._sender = sender
-        self._source = source
-        self._message = message
-        self._size_bytes = size_bytes
+        self.sender, self.source, self.message = sender, source, message
+        self._builder, self._view, self._size_bytes = builder, builder._view, size_bytes
         self._included = {digest.node for digest in message.digests}
         self._forgotten: list[Forgotten] = []
         self._views_differ = False
@@ -271,17 +266,17 @@ class Answer:
     def compare(self, agrees: bool) -> None:
         """Record whether the peer's heartbeat digest matches the local view."""
         self._views_differ = not agrees
-        forgotten = self._view.forgotten.get(self._sender)
-        if forgotten is not None and not self._message.digests:
-            self._forgotten.append(Forgotten(self._sender, forgotten[0]))
+        forgotten = self._view.forgotten.get(self.sender)
+        if forgotten is not None and not self.message.digests:
+            self._forgotten.append(Forgotten(self.sender, forgotten[0]))
 
     def finish(self, now: float, uptime: float, rng: Random) -> list[Outgoing]:
         """The datagrams that make up the answer."""
-        kind = _ANSWERS.get(self._message.kind)
+        kind = _ANSWERS.get(self.message.kind)
         if kind is None:
             return []
         datagrams_max, limit_bytes = self._builder.limits(
-            self._sender, self._source, self._size_bytes
+            self.sender, self.source, self._size_bytes
         )
         try:
             writer = self._builder.writer(kind, limit_bytes)
@@ -292,7 +287,7 @@ class Answer:
         out: list[Outgoing] = []
         if kind is not Kind.DELTA:
             self._add_digests(writer, bool(deltas), uptime, rng)
-        elif (sender := self._view.slots.get(self._sender)) and sender.state is MemberState.LEFT:
+        elif (sender := self._view.slots.get(self.sender)) and sender.state is MemberState.LEFT:
             writer.add(sender.digest)  # the acknowledgement for which it waits
         while True:
             while deltas:
@@ -301,9 +296,9 @@ class Answer:
                     deltas[0] = rest
                     break
                 deltas.popleft()
-            if not writer.has_payload and (out or self._message.kind is not Kind.SYN):
+            if not writer.has_payload and (out or self.message.kind is not Kind.SYN):
                 break
-            out.append(self._builder.send(self._source, writer))
+            out.append(self._builder.send(self.source, writer))
             if not deltas or len(out) >= datagrams_max:
                 break
             writer = self._builder.writer(Kind.DELTA, limit_bytes)
@@ -314,7 +309,7 @@ class Answer:
         enough = writer.free_bytes // 2 if deltas else 0
         for notice in self._forgotten:
             writer.add(notice)
-        is_request, theirs = self._message.kind is Kind.SYN, self._message.heartbeats
+        is_request, theirs = self.message.kind is Kind.SYN, self.message.heartbeats
         if is_request and theirs is not None and not self._views_differ:
             self._add_heartbeats(writer, theirs)
         wanted, newer = self._wanted_and_newer(uptime)
@@ -334,7 +329,7 @@ class Answer:
         """The slots in which the peer is ahead, and those in which it is behind."""
         wanted, newer = list(self._missing.values()), []
         for digest, slot in self._compared:
-            goodbye = slot.state is MemberState.LEFT and digest is self._message.digests[0]
+            goodbye = slot.state is MemberState.LEFT and digest is self.message.digests[0]
             if slot is self._view.own:
                 continue
             if _ahead(digest, slot):

@@ -91,10 +91,8 @@ class PeerSelection:
 
     def is_first(self, now: float) -> bool:
         """Whether all seeds resolve to this node, so that there is no cluster to join."""
-        here, found = (
-            self._view.own_addrs(now),
-            [self._view.dns.known(seed) for seed in self._view.seeds],
-        )
+        here = self._view.own_addrs(now)
+        found = [self._view.dns.known(seed) for seed in self._view.seeds]
         return all(addrs and set(addrs) <= set(here) for addrs in found)
 
     def _ring(self, busy: Container[NodeId]) -> list[Slot]:

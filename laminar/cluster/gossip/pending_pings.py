@@ -7,6 +7,7 @@ to the observed loss rate: it is higher on a lossy or slow network.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from math import ceil, log
 from typing import Final
 
@@ -29,22 +30,20 @@ WEIGHT: Final = 0.05
 """Weight of the latest ping in the moving average of the loss rate."""
 
 
+@dataclass(slots=True, eq=False)
 class Ping:
     """The probe state of one node since its last reply."""
 
-    __slots__ = ("broadcast", "cleared", "due", "requests", "since")
-
-    def __init__(self, since: float) -> None:
-        self.since = since
-        """When the first ping was sent or scheduled."""
-        self.requests = 0
-        """Number of pings sent."""
-        self.due = since
-        """When the current ping times out."""
-        self.broadcast = False
-        """Whether the node was broadcast as unresponsive."""
-        self.cleared = False
-        """Whether the node was then broadcast as alive."""
+    since: float
+    """When the first ping was sent or scheduled."""
+    due: float
+    """When the current ping times out."""
+    requests: int = 0
+    """Number of pings sent."""
+    broadcast: bool = False
+    """Whether the node was broadcast as unresponsive."""
+    cleared: bool = False
+    """Whether the node was then broadcast as alive."""
 
 
 class PendingPings:
@@ -78,15 +77,11 @@ class PendingPings:
     def record_request(self, node: NodeId, uptime: float, stretch: float) -> None:
         """Record that ``node`` was just sent a request."""
         if node not in self._pings:
-            ping = self._pings[node] = Ping(uptime)
-            self.record_repeat(ping, uptime, float("inf"), stretch)
+            self.record_repeat(self.schedule_now(node, uptime), uptime, float("inf"), stretch)
 
     def schedule_now(self, node: NodeId, uptime: float) -> Ping:
         """Schedule a ping to ``node`` as soon as possible, unless one is pending."""
-        ping = self._pings.get(node)
-        if ping is None:
-            ping = self._pings[node] = Ping(uptime)
-        return ping
+        return self._pings.setdefault(node, Ping(since=uptime, due=uptime))
 
     def record_repeat(self, ping: Ping, uptime: float, deadline: float, stretch: float) -> None:
         """Record another ping; it times out after a short pause, or at ``deadline`` if sooner."""

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Final
 
 from laminar.cluster.gossip.member import Member, MemberState
 from laminar.cluster.gossip.messages import Delta, Digest
 from laminar.cluster.gossip.phi_accrual import Liveness
 from laminar.cluster.gossip.versioned_map import VersionedMap
+from laminar.cluster.kv import KEY_LENGTH_MAX, check_key, check_value
+from laminar.config import GossipConfig
+from laminar.errors import ConfigError
 from laminar.model import Incarnation, NodeId
 
 RESERVED_PREFIX: Final = "gossip:"
@@ -23,46 +27,33 @@ GUEST_KEY: Final = "gossip:guest"
 """Marks a node that is not listed as a member once it is gone."""
 
 
+@dataclass(slots=True, eq=False)
 class Slot:
     """One incarnation of a node: its keys, heartbeat and liveness state."""
 
-    __slots__ = (
-        "agrees",
-        "contacted_at",
-        "evidence_s",
-        "heartbeat",
-        "incarnation",
-        "indirect_only",
-        "keys",
-        "liveness",
-        "node",
-        "reached",
-        "since",
-        "state",
-        "unreachable_until",
-    )
+    node: NodeId
+    incarnation: Incarnation
+    heartbeat: int
+    liveness: Liveness
+    keys: VersionedMap = field(default_factory=VersionedMap)
+    state: MemberState = MemberState.JOINING
+    since: float = field(init=False)
+    """When the member entered its current state."""
+    agrees: bool = False
+    """Whether the member's view matched the local one in the last exchange."""
+    contacted_at: float = -1.0
+    """When the member last sent a message directly to this node."""
+    indirect_only: bool = False
+    """Whether the member is alive according to peers, but does not answer this node."""
+    reached: float = -1.0
+    """Time of the last direct evidence of liveness."""
+    evidence_s: float = 0.0
+    """How long direct evidence of liveness stays valid."""
+    unreachable_until: float = -1.0
+    """When the direct evidence against its liveness expires."""
 
-    def __init__(
-        self, node: NodeId, incarnation: Incarnation, heartbeat: int, liveness: Liveness
-    ) -> None:
-        self.node = node
-        self.incarnation = incarnation
-        self.heartbeat = heartbeat
-        self.keys = VersionedMap()
-        self.liveness = liveness
-        self.state = MemberState.JOINING
-        self.since = liveness.last_contact
-        """When the member entered its current state."""
-        self.agrees = False
-        """Whether the member's view matched the local one in the last exchange."""
-        self.contacted_at = -1.0
-        """When the member last sent a message directly to this node."""
-        self.indirect_only = False
-        """Whether the member is alive according to peers, but does not answer this node."""
-        self.reached = self.unreachable_until = -1.0
-        """Time of the last direct evidence of liveness; expiry of the evidence against it."""
-        self.evidence_s = 0.0
-        """How long direct evidence of liveness stays valid."""
+    def __post_init__(self) -> None:
+        self.since = self.liveness.last_contact
 
     @property
     def digest(self) -> Digest:
@@ -105,4 +96,42 @@ class Slot:
         """Whether ``delta`` has versions that this incarnation never issued."""
         return (delta.node, delta.incarnation) == (self.node, self.incarnation) and (
             delta.end > self.keys.max_version
+        )
+
+
+def check_writable(key: str) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` if ``key`` is reserved for gossip."""
+    if key.startswith(RESERVED_PREFIX):
+        raise ConfigError(f"KV keys that begin with {RESERVED_PREFIX!r} are reserved: {key!r}")
+
+
+def check_capacity(
+    own: Slot, key: str, value: str, ttl_s: float | None, entry_bytes_max: int, config: GossipConfig
+) -> None:
+    """Raise :class:`~laminar.errors.ConfigError` unless this may be written into ``own``.
+
+    It must be valid, fit a datagram (``entry_bytes_max`` for key and value), and fit the slot.
+    """
+    check_value(check_key(key), value)
+    check_writable(key)
+    if ttl_s is not None and not 0 < ttl_s < 2**32:
+        raise ConfigError(f"the TTL must be greater than 0 s, got {ttl_s!r} for {key!r}")
+    size = len(key.encode()) + len(value.encode())
+    if size > entry_bytes_max or len(key.encode()) > KEY_LENGTH_MAX:
+        raise ConfigError(
+            f"the KV key {key[:64]!r} and its value have {size} bytes; a gossip entry must fit in "
+            f"one datagram: at most {entry_bytes_max} bytes in total, and {KEY_LENGTH_MAX} for "
+            "the key. Publish a reference to the value instead"
+        )
+    old = own.keys.entry(key)
+    if old is None and len(own.keys) >= config.keys_max:
+        raise ConfigError(
+            f"cannot add the KV key {key!r}: this node has {len(own.keys)} of at most "
+            f"{config.keys_max} keys (keys_max), including tombstones"
+        )
+    replaced = 0 if old is None else len(key.encode()) + len((old.value or "").encode())
+    if own.keys.size_bytes - replaced + size > config.slot_bytes_max:
+        raise ConfigError(
+            f"cannot add the KV key {key!r}: this node's keys have {own.keys.size_bytes} of at "
+            f"most {config.slot_bytes_max} bytes (slot_bytes_max)"
         )

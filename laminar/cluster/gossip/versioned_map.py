@@ -55,8 +55,8 @@ class VersionedMap:
     def __init__(self) -> None:
         self._entries: dict[str, Entry] = {}
         """In ascending order of versions."""
-        self._stale: dict[str, Entry] | None = None
-        """The entries from before a reset, kept while the replica is incomplete."""
+        self._stale: dict[str, Entry] = {}
+        """While the replica is incomplete: the entries from before its reset, of other keys."""
         self.max_version = 0
         self.gc_version = 0
         self.tombstones = 0
@@ -64,7 +64,7 @@ class VersionedMap:
         """Total size of all keys and values, as UTF-8."""
 
     def __len__(self) -> int:
-        return len(self._entries) + len(self._stale or ())
+        return len(self._entries) + len(self._stale)
 
     @property
     def complete(self) -> bool:
@@ -75,10 +75,7 @@ class VersionedMap:
 
     def entry(self, key: str) -> Entry | None:
         """The last change of ``key``, if one is held."""
-        found = self._entries.get(key)
-        if found is None and self._stale is not None:
-            found = self._stale.get(key)
-        return found
+        return self._entries.get(key) or self._stale.get(key)
 
     def read(self, key: str, now: float) -> str | None:
         """The value of ``key``; ``None`` if it is absent, deleted or expired."""
@@ -87,12 +84,12 @@ class VersionedMap:
 
     def items(self, now: float) -> Iterator[tuple[str, str]]:
         """All live keys, with their values."""
-        for key, entry in self._entries.items():
+        for key, entry in self._all_entries():
             if entry.value is not None and entry.expires > now:
                 yield key, entry.value
-        for key, entry in (self._stale or {}).items():
-            if key not in self._entries and entry.value is not None and entry.expires > now:
-                yield key, entry.value
+
+    def _all_entries(self) -> Iterator[tuple[str, Entry]]:
+        return chain(self._entries.items(), self._stale.items())
 
     # -- owner writes --------------------------------------------------------------------------
 
@@ -153,7 +150,7 @@ class VersionedMap:
             if after != before:
                 changes.append((item.key, after))
         self.max_version = delta.end
-        if self._stale is not None and self.complete:
+        if self._stale and self.complete:
             changes.extend(self._drop_stale(now))
         return changes
 
@@ -165,7 +162,7 @@ class VersionedMap:
         )
 
     def _restart(self, gc_version: int) -> None:
-        stale = {**(self._stale or {}), **self._entries}
+        stale = self._stale | self._entries
         self._stale = {key: entry for key, entry in stale.items() if entry.value is not None}
         self._entries = {}
         self.tombstones = 0
@@ -174,14 +171,9 @@ class VersionedMap:
         self.gc_version = gc_version
 
     def _drop_stale(self, now: float) -> list[Change]:
-        stale, self._stale = self._stale or {}, None
-        changes: list[Change] = []
-        for key, entry in stale.items():
-            if key not in self._entries:
-                if entry.value is not None and entry.expires > now:
-                    changes.append((key, None))
-                self.size_bytes -= _size(key, entry)
-        return changes
+        stale, self._stale = self._stale, {}
+        self.size_bytes -= sum(_size(key, entry) for key, entry in stale.items())
+        return [(key, None) for key, entry in stale.items() if entry.expires > now]
 
     # -- expiry and garbage collection ---------------------------------------------------------
 
@@ -189,14 +181,13 @@ class VersionedMap:
         """The keys that expired after ``notified_at``, up to ``now``."""
         return [
             (key, None)
-            for key, entry in chain(self._entries.items(), (self._stale or {}).items())
+            for key, entry in self._all_entries()
             if entry.value is not None and notified_at < entry.expires <= now
         ]
 
     def next_expiry_after(self, now: float) -> float:
         """When the next live key expires."""
-        entries = chain(self._entries.values(), (self._stale or {}).values())
-        left = (entry.expires for entry in entries if entry.value is not None)
+        left = (entry.expires for _, entry in self._all_entries() if entry.value is not None)
         return min((expires for expires in left if expires > now), default=NEVER)
 
     def collect(self, before: float, tombstones_max: int) -> int:
@@ -225,7 +216,7 @@ class VersionedMap:
         old = self._entries.get(key)
         if old is not None:
             self._remove(key, old)
-        elif self._stale is not None and key in self._stale:
+        elif key in self._stale:
             self.size_bytes -= _size(key, self._stale.pop(key))
         self._entries[key] = entry
         self.tombstones += entry.value is None

@@ -1,6 +1,6 @@
 """Detection of two nodes with one id."""
 
-from laminar.cluster.gossip.duplicate_id import (
+from laminar.cluster.gossip.own_incarnation import (
     CLAIM_ROUNDS,
     SETTLED_ROUNDS,
     DuplicateIdDetector,

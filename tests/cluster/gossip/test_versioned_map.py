@@ -105,7 +105,7 @@ class ReplicationMachine(RuleBasedStateMachine):
     @invariant()
     def accounting_is_consistent(self):
         for copy in self.copies:
-            entries = [*copy._entries.items(), *(copy._stale or {}).items()]
+            entries = list(copy._all_entries())
             assert copy.size_bytes == sum(len(k) + len(e.value or "") for k, e in entries)
             assert copy.tombstones == sum(e.value is None for e in copy._entries.values())
             versions = [entry.version for entry in copy._entries.values()]
