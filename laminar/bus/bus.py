@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing
 from dataclasses import dataclass
-from typing import Self
+from typing import Self, TypeAlias
 from weakref import WeakValueDictionary
 
 import anyio
@@ -20,8 +20,8 @@ from anyio.abc import TaskGroup
 
 from laminar.bus.connection import BusConnection, Ending
 from laminar.bus.messages import encode_message
+from laminar.bus.queue import BoundedQueue
 from laminar.bus.statistics import BusPeerStatistics, BusStatistics
-from laminar.bus.subscription import Subscription
 from laminar.config import BusConfig, ShuffleConfig
 from laminar.errors import (
     Backpressure,
@@ -36,7 +36,7 @@ from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
 from laminar.net.stream import ByteStream
 from laminar.net.tasks import leave
 from laminar.support.backoff import backoff_s
-from laminar.support.watching import Watchers
+from laminar.support.watching import Watcher, Watchers
 from laminar.wire import control
 from laminar.wire.acceptor import Accepted
 from laminar.wire.dial_budget import DialBudget
@@ -66,6 +66,25 @@ class BusPeerEvent:
     """Why the connection ended."""
     goodbye: bool = False
     """Whether the peer closed the connection gracefully."""
+
+
+Received: TypeAlias = tuple[NodeId, bytes]
+"""The sender and the payload of a message."""
+
+
+class Subscription(Watcher[Received]):
+    """Iterates over the messages of one topic; stays subscribed while it is referenced."""
+
+    def __init__(self, queue_bytes: int) -> None:
+        self._queue: BoundedQueue[Received] = BoundedQueue(queue_bytes)
+        super().__init__(self._queue.pop)
+
+    def put(self, peer: NodeId, payload: bytes) -> bool:
+        """Queue a message; return ``False`` if the queue is full."""
+        if not self._queue.put((peer, payload), len(payload)):
+            return False
+        self.wake()
+        return True
 
 
 class Bus:

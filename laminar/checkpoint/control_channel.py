@@ -16,7 +16,7 @@ import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
-from laminar.bus.subscription import Subscription
+from laminar.bus.bus import Subscription
 from laminar.checkpoint.coordinator import Coordinator
 from laminar.checkpoint.coordinator_driver import CoordinatorDriver
 from laminar.checkpoint.coordinator_election import Election

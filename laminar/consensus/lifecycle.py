@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from math import inf
 from random import Random
 from typing import Final
 
@@ -78,11 +79,7 @@ class Lifecycle:
     @property
     def wake_at(self) -> float:
         """The deadline for the next :meth:`tick`."""
-        return (
-            self._request_at
-            if self.replica is None
-            else min(self._request_at, self.replica.wake_at)
-        )
+        return min(self._request_at, inf if self.replica is None else self.replica.wake_at)
 
     def tick(self, now: float) -> None:
         """Advance the clock to ``now``."""
@@ -164,7 +161,6 @@ class Lifecycle:
         return outbox
 
     def _handle_join_request(self, sender: ReplicaId) -> None:
-        """Handle a join request from ``sender``."""
         if self.replica is not None:
             reply = JoinReply(self.cluster, self.replica.log.snapshot.membership)
             self._send(node_of(sender), sender, reply)

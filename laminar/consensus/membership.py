@@ -1,4 +1,4 @@
-"""Membership of a replicated log: voters and learners.
+"""Membership of a replicated log: voters, learners and quorums.
 
 A replica is identified by its node and its disk. A node whose disk was wiped or replaced is a new
 replica: it is never mistaken for the old one, and must be added like any other.
@@ -6,7 +6,7 @@ replica: it is never mistaken for the old one, and must be added like any other.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 from typing import Final, NewType
 
 import msgspec
@@ -51,12 +51,12 @@ class ReplicaSet(msgspec.Struct, frozen=True, array_like=True):
     def with_voter(self, replica: ReplicaId) -> ReplicaSet:
         """A copy with ``replica`` as a voter."""
         others = self.without(replica)
-        return ReplicaSet(_sorted({*others.voters, replica}), others.learners, self.version)
+        return ReplicaSet(tuple(sorted({*others.voters, replica})), others.learners, self.version)
 
     def with_learner(self, replica: ReplicaId) -> ReplicaSet:
         """A copy with ``replica`` as a learner."""
         others = self.without(replica)
-        return ReplicaSet(others.voters, _sorted({*others.learners, replica}), self.version)
+        return ReplicaSet(others.voters, tuple(sorted({*others.learners, replica})), self.version)
 
     def without(self, replica: ReplicaId) -> ReplicaSet:
         """A copy without ``replica``."""
@@ -65,10 +65,6 @@ class ReplicaSet(msgspec.Struct, frozen=True, array_like=True):
             tuple(learner for learner in self.learners if learner != replica),
             self.version,
         )
-
-
-def _sorted(replicas: Iterable[ReplicaId]) -> tuple[ReplicaId, ...]:
-    return tuple(sorted(replicas))
 
 
 def check_change(before: ReplicaSet, after: ReplicaSet) -> None:
@@ -83,3 +79,18 @@ def check_change(before: ReplicaSet, after: ReplicaSet) -> None:
             "only one voter can be added or removed at a time: wait for the previous change to "
             "commit"
         )
+
+
+def majority_reached(values: Mapping[ReplicaId, int], voters: tuple[ReplicaId, ...]) -> int:
+    """The highest value that a majority of ``voters`` has reached; missing voters count as 0."""
+    reached = sorted([values.get(voter, 0) for voter in voters], reverse=True)
+    return reached[len(voters) // 2]
+
+
+def count_votes(votes: Mapping[ReplicaId, bool], voters: tuple[ReplicaId, ...]) -> bool | None:
+    """Whether the election among ``voters`` is won or lost; ``None`` while it is undecided."""
+    needed = len(voters) // 2 + 1
+    cast = [votes[voter] for voter in voters if voter in votes]
+    if sum(cast) >= needed:
+        return True
+    return False if cast.count(False) > len(voters) - needed else None

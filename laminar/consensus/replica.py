@@ -11,6 +11,7 @@ The invariants are in ``docs/design/consensus.md``.
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
 from enum import Enum
 from math import inf
 from random import Random
@@ -18,7 +19,7 @@ from random import Random
 from laminar.config import ConsensusConfig
 from laminar.consensus.entries import Entry, PersistentState, Snapshot, Write
 from laminar.consensus.leadership import Leadership
-from laminar.consensus.membership import ReplicaId, ReplicaSet, check_change, node_of
+from laminar.consensus.membership import ReplicaId, ReplicaSet, check_change, count_votes, node_of
 from laminar.consensus.memory_log import MemoryLog
 from laminar.consensus.messages import (
     AppendReply,
@@ -30,8 +31,6 @@ from laminar.consensus.messages import (
     VoteReply,
     VoteRequest,
 )
-from laminar.consensus.output import ReplicaActions
-from laminar.consensus.quorum import count_votes
 from laminar.errors import Backpressure, ConfigError, NotLeaderError, ProtocolError
 
 
@@ -41,6 +40,23 @@ class Role(Enum):
     FOLLOWER = "follower"
     CANDIDATE = "candidate"
     LEADER = "leader"
+
+
+@dataclass(slots=True)
+class ReplicaActions:
+    """A batch of actions. They may run concurrently, except where a field says otherwise."""
+
+    messages: list[tuple[ReplicaId, Message]]
+    write: Write | None
+    """To persist after all earlier writes. Call :meth:`Replica.written` once it is durable."""
+    restore: Snapshot | None
+    """A snapshot to load before ``committed`` is applied."""
+    committed: tuple[Entry, ...]
+    """To be applied, in order."""
+    reads: list[tuple[int, int]]
+    """Read numbers and read indexes. A read may be served once its index is applied."""
+    lost_reads: list[int]
+    """Numbers of reads that must be retried, possibly on another node."""
 
 
 class Replica:
@@ -241,7 +257,7 @@ class Replica:
         self._require_leadership().resign()
 
     def read(self) -> int:
-        """Begin a linearizable read, and return its number for :attr:`Output.reads`.
+        """Begin a linearizable read, and return its number for :attr:`ReplicaActions.reads`.
 
         Raises :class:`~laminar.errors.NotLeaderError`.
         """
@@ -286,11 +302,8 @@ class Replica:
         restore, self._restore = self._restore, None
         committed = self.log.between(self._emitted + 1, self.commit)
         self._emitted = self.commit
-        output = ReplicaActions(
-            self._outbox, write, restore, committed, lost_reads=self._lost_reads
-        )
-        if self.leadership is not None:
-            output.reads = self.leadership.take_reads()
+        reads = [] if self.leadership is None else self.leadership.take_reads()
+        output = ReplicaActions(self._outbox, write, restore, committed, reads, self._lost_reads)
         self._outbox, self._lost_reads = [], []
         return output
 

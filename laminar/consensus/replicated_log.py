@@ -9,11 +9,11 @@ from __future__ import annotations
 import logging
 import secrets
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from threading import Condition
-from typing import Final, Generic, Self, TypeVar
+from typing import Final, Generic, Protocol, Self, TypeVar
 
 import anyio
 import anyio.from_thread
@@ -25,7 +25,6 @@ from laminar.consensus.lifecycle import Lifecycle
 from laminar.consensus.membership import ReplicaSet, node_of
 from laminar.consensus.replica import Replica
 from laminar.consensus.replica_storage import ReplicaStorage
-from laminar.consensus.state_machine import StateMachine
 from laminar.consensus.statistics import ConsensusStatistics
 from laminar.errors import (
     Backpressure,
@@ -49,6 +48,23 @@ _HAND_OVER_S: Final = 1.0
 
 _log = logging.getLogger(__name__)
 _T = TypeVar("_T")
+
+
+class StateMachine(Protocol):
+    """A deterministic state machine: its state depends only on the applied commands."""
+
+    def apply(self, command: bytes) -> object:
+        """Apply the next command, and return the result for its proposer.
+
+        It must not raise: the command stays in the log, and would crash every replica at each
+        start.
+        """
+
+    def save(self) -> bytes:
+        """Serialize the current state as a snapshot."""
+
+    def load(self, state: bytes) -> None:
+        """Restore a snapshot that :meth:`save` returned on this or another node."""
 
 
 class _Answer(Generic[_T]):
@@ -292,9 +308,9 @@ class ReplicatedLog:
     def _wake(self) -> None:
         self._updated.set()
 
-    async def _run(self, task: Callable[[], object]) -> None:
+    async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
-            await task()  # type: ignore[misc]
+            await task()
         except LaminarError as error:
             self._end(error)
             self._fail(error)

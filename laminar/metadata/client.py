@@ -21,7 +21,6 @@ from laminar.errors import (
 from laminar.metadata.commands import Begin, Conflict, Done, End, Grant, Refused, Transaction
 from laminar.metadata.lease_holder import acquire, holding
 from laminar.metadata.messages import Answer, Changes, Follow, Get, Page, Renew, Request, Scan
-from laminar.metadata.session import Session
 from laminar.metadata.store import (
     NO_CONDITION,
     NO_LEASE,
@@ -53,6 +52,26 @@ class Calls(AbstractAsyncContextManager["Calls", None], Protocol):
 
         Retries until there is a response, which reflects every write committed before the request.
         """
+
+
+class Session:
+    """Numbers the transactions of the session ``number``, so that retries are deduplicated."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self._last = 0
+        self._open: set[int] = set()
+
+    @contextmanager
+    def transaction(self) -> Iterator[tuple[int, int]]:
+        """Yield the next sequence number, and the number up to which no result is awaited."""
+        self._last += 1
+        number = self._last
+        self._open.add(number)
+        try:
+            yield number, min(self._open) - 1
+        finally:
+            self._open.remove(number)
 
 
 class MetadataClient:

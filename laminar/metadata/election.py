@@ -34,8 +34,12 @@ _log = logging.getLogger(__name__)
 
 
 @asynccontextmanager
-async def lead(store: MetadataStore, name: str, node: str, lease_s: float) -> AsyncIterator[int]:
+async def lead(
+    store: MetadataStore, name: str, node: str, lease_s: float, voters: Voters | None = None
+) -> AsyncIterator[int]:
     """Run the block once ``node`` holds ``leaders/NAME``; see :meth:`laminar.Node.lead`."""
+    if voters is not None:
+        await _wait_for_migration(voters, name, node)
     key, granted = f"leaders/{name}", False
     from_block: LeaseLostError | None = None
     while not granted:
@@ -65,16 +69,6 @@ async def lead(store: MetadataStore, name: str, node: str, lease_s: float) -> As
                 raise
             _log.warning("%s is waiting to lead %r: %s", node, name, error)
             await anyio.sleep(_RETRY_S)
-
-
-@asynccontextmanager
-async def lead_on_voters(
-    store: MetadataStore, voters: Voters, name: str, node: str, lease_s: float
-) -> AsyncIterator[int]:
-    """Like :func:`lead`, on the store of ``voters``."""
-    await _wait_for_migration(voters, name, node)
-    async with lead(store, name, node, lease_s) as token:
-        yield token
 
 
 async def _wait_for_migration(voters: Voters, name: str, node: str) -> None:

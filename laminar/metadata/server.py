@@ -48,7 +48,7 @@ _log = logging.getLogger(__name__)
 
 
 class MetadataServer:
-    """A :class:`~laminar.consensus.state_machine.StateMachine` that also serves client requests."""
+    """The state machine of the replicated log, which also serves client requests."""
 
     def __init__(self, config: MetadataConfig) -> None:
         self.state = MetadataState(config.history_bytes_max)
@@ -61,17 +61,17 @@ class MetadataServer:
     # -- as a state machine ---------------------------------------------------------------------
 
     def apply(self, command: bytes) -> Result:
-        """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         result = self.state.apply(command)
         self._reader.changed()
         return result
 
     def save(self) -> bytes:
-        """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         return self.state.save()
 
     def load(self, state: bytes) -> None:
-        """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         self.state.load(state)
         self._reader.changed()
 
@@ -99,7 +99,7 @@ class MetadataServer:
                     answer = await self._answer(log, request, bus.is_connected)
                 except NotLeaderError as error:
                     answer = NotLeading(None if error.leader is None else NodeId(error.leader))
-                except ConfigError as error:  # the client has different limits
+                except ConfigError as error:  # an invalid voter, or a client with other limits
                     answer = Refused(str(error))
                 except Backpressure:
                     return  # the client retries
@@ -119,10 +119,7 @@ class MetadataServer:
             await log.read()
             return log.statistics(is_connected)
         if isinstance(request, SetVoter):
-            try:
-                await log.set_voter(request.node, votes=request.votes, is_connected=is_connected)
-            except ConfigError as error:
-                return Refused(str(error))
+            await log.set_voter(request.node, votes=request.votes, is_connected=is_connected)
             return Done()
         if isinstance(request, Get | Scan | Follow | Renew):
             await log.read()

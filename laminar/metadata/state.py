@@ -118,13 +118,12 @@ class MetadataState:
         return self._last_id
 
     def __len__(self) -> int:
-        """The number of keys."""
         return len(self._items)
 
     # -- as a state machine ---------------------------------------------------------------------
 
     def apply(self, command: bytes) -> Result:
-        """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         order = decode_command(command)
         if isinstance(order, Transaction):
             return self._once(order)
@@ -144,7 +143,7 @@ class MetadataState:
         return Done()
 
     def save(self) -> bytes:
-        """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         items = [self._items[key] for key in self._keys]
         return SNAPSHOT_FORMAT.encode(
             _Snapshot(
@@ -160,7 +159,7 @@ class MetadataState:
         )
 
     def load(self, state: bytes) -> None:
-        """See :class:`~laminar.consensus.state_machine.StateMachine`."""
+        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         SNAPSHOT_FORMAT.check(state, "the metadata store")
         self._restore(msgspec.msgpack.decode(state, type=_Snapshot))
 
@@ -205,11 +204,7 @@ class MetadataState:
         self._sessions[transaction.session] = session
         if transaction.answered > session.answered:
             session.answered = transaction.answered
-            for number in [
-                request_number
-                for request_number in session.results
-                if request_number <= session.answered
-            ]:
+            for number in [number for number in session.results if number <= session.answered]:
                 del session.results[number]
         if transaction.number <= session.answered:
             return Refused("late")

@@ -6,7 +6,7 @@ Most nodes have no metadata store, so each kind is imported only if it is config
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import TYPE_CHECKING, Final, Self
 
@@ -98,18 +98,17 @@ class ControlPlane:
         config = self._config
         server = MetadataServer(config.metadata)
         voters = map(node_id, config.voters)
-        self._log = await self._stack.enter_async_context(
-            ReplicatedLog(
-                self._node,
-                folder,
-                voters,
-                server,
-                self._send,
-                self._fail,
-                config.consensus,
-                check_formats,
-            )
+        log = ReplicatedLog(
+            self._node,
+            folder,
+            voters,
+            server,
+            self._send,
+            self._fail,
+            config.consensus,
+            check_formats,
         )
+        self._log = await self._stack.enter_async_context(log)
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._tasks.start_soon(self._listen, self._log)
         self._tasks.start_soon(server.run, self._log, self._bus)
@@ -138,7 +137,7 @@ class ControlPlane:
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
         """See :meth:`laminar.Node.lead`."""
-        from laminar.metadata.election import lead, lead_on_voters
+        from laminar.metadata.election import lead
 
         if self._metadata is None:
             raise ConfigError(
@@ -146,10 +145,10 @@ class ControlPlane:
                 "(each with a `replica_folder`), `etcd` or `kubernetes`"
             )
         lease_s = self._config.metadata.leader_lease_s
-        if self._voters is None:
-            return lead(self._metadata, name, self._node, lease_s)
-        lease_s = max(1, min(lease_s, _LEASE_ELECTIONS * self._config.consensus.election_timeout_s))
-        return lead_on_voters(self._metadata, self._voters, name, self._node, lease_s)
+        if self._voters is not None:
+            election_s = self._config.consensus.election_timeout_s
+            lease_s = max(1, min(lease_s, _LEASE_ELECTIONS * election_s))
+        return lead(self._metadata, name, self._node, lease_s, self._voters)
 
     def statistics(self) -> ConsensusStatistics | None:
         """The statistics of the node's replica, if it has one."""
@@ -158,8 +157,7 @@ class ControlPlane:
     # -- between replicas -------------------------------------------------------------------------
 
     async def _listen(self, log: ReplicatedLog) -> None:
-        messages: AsyncIterator[tuple[NodeId, bytes]] = self._bus.subscribe(REPLICA_TOPIC)
-        async for peer, data in messages:
+        async for peer, data in self._bus.subscribe(REPLICA_TOPIC):
             log.receive(peer, data)
 
     def _send(self, peer: NodeId, data: bytes) -> None:

@@ -27,7 +27,6 @@ class BoundedTable(Generic[Key, Entry]):
         """When each key was last seen, least recent first."""
 
     def __len__(self) -> int:
-        """Number of entries."""
         return len(self._entries)
 
     def get(self, key: Key) -> Entry | None:

@@ -26,7 +26,7 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -36,7 +36,6 @@ from laminar.errors import ConfigError, ProtocolError
 from laminar.model import NodeId, node_id
 from laminar.security.bounded_table import BoundedTable
 from laminar.security.keyring import KEY_ID_BYTES, Keyring
-from laminar.security.replay_window import ReplayWindow
 
 VERSION: Final = 1
 SALT_BYTES: Final = 12
@@ -98,6 +97,42 @@ REASONS: Final[Mapping[str, str]] = MappingProxyType(
     }
 )
 """Reasons to reject a datagram, in the order of the checks."""
+
+
+Verdict: TypeAlias = Literal["new", "replay", "late"]
+
+
+class ReplayWindow:
+    """Accepts each sequence number at most once, in any order (RFC 4303, section 3.4.3).
+
+    A number more than ``size`` - 1 below the highest one may be a replay: it is always ``late``.
+    """
+
+    __slots__ = ("_highest", "_mask", "_seen", "_size")
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self._mask = (1 << size) - 1
+        self._highest = -1
+        self._seen = 0
+        """Bit ``n`` is set when ``highest - n`` was seen."""
+
+    def see(self, number: int) -> Verdict:
+        """Note ``number``, which is not negative, and say whether it is new."""
+        ahead = number - self._highest
+        if ahead > 0:
+            # Bound the shift: the number may be arbitrarily far ahead.
+            moved = self._seen << ahead if ahead < self._size else 0
+            self._seen = (moved | 1) & self._mask
+            self._highest = number
+            return "new"
+        if -ahead >= self._size:
+            return "late"
+        bit = 1 << -ahead
+        if self._seen & bit:
+            return "replay"
+        self._seen |= bit
+        return "new"
 
 
 class DatagramSealer:

@@ -24,7 +24,8 @@ from typing import Final
 from laminar.config import KEY_BYTES_TYPICAL, KEYRING_FILE_BYTES_MAX, check_keys
 from laminar.errors import ConfigError
 from laminar.security.keyring import Keyring
-from laminar.support.durable import sync_folder
+from laminar.support.access import PRIVATE_FILE
+from laminar.support.durable import replace_file, sync_folder
 from laminar.support.format_versions import check_header
 
 _HEADER: Final = (
@@ -62,15 +63,8 @@ def save(path: str | Path, keyring: Keyring) -> None:
     cannot be written; the file is then unchanged.
     """
     target = Path(os.path.realpath(os.path.expanduser(path)))  # preserve a symlink
-    fresh = _beside(target)
     try:
-        _write(fresh, keyring)
-        try:
-            fresh.replace(target)
-            sync_folder(target.parent)
-        except OSError:
-            fresh.unlink(missing_ok=True)
-            raise
+        replace_file(target, _encode(keyring), PRIVATE_FILE)
     except OSError as error:
         raise ConfigError(f"cannot save the keyring {path}: {error.strerror}") from error
 
@@ -95,7 +89,7 @@ def create(path: str | Path) -> Keyring:
 
 def create_once(path: Path) -> None:
     """Give ``path`` a new key, unless another process has been faster. Raises ``OSError``."""
-    fresh = _beside(path)
+    fresh = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     _write(fresh, _new_keyring())
     try:
         with suppress(FileExistsError):
@@ -108,28 +102,20 @@ def _new_keyring() -> Keyring:
     return Keyring([secrets.token_bytes(KEY_BYTES_TYPICAL)])
 
 
-def _beside(path: Path) -> Path:
-    return path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-
-
 def _read(path: Path) -> str:
     try:
         with open(path, "rb", opener=_without_waiting) as file:
             _check_private(path, os.fstat(file.fileno()))
             data = file.read(KEYRING_FILE_BYTES_MAX + 1)
-    except FileNotFoundError as error:
-        raise ConfigError(
-            f"cannot read the keyring {path}: {error.strerror}; create one with `laminar keys new "
-            f"{path}`"
-        ) from error
     except IsADirectoryError as error:
         raise ConfigError(f"{path} is not a keyring: it is a folder; name a file in it") from error
-    except PermissionError as error:
-        raise ConfigError(
-            f"cannot read the keyring {path}: {error.strerror}; run this as the file's owner"
-        ) from error
     except OSError as error:
-        raise ConfigError(f"cannot read the keyring {path}: {error.strerror}") from error
+        remedies: dict[type, str] = {
+            FileNotFoundError: f"; create one with `laminar keys new {path}`",
+            PermissionError: "; run this as the file's owner",
+        }
+        remedy = remedies.get(type(error), "")
+        raise ConfigError(f"cannot read the keyring {path}: {error.strerror}{remedy}") from error
     check_header("keyring", path, data, 1)
     if len(data) > KEYRING_FILE_BYTES_MAX:
         raise ConfigError(
@@ -174,13 +160,16 @@ def _key(entry: str, where: str) -> bytes:
     return key
 
 
+def _encode(keyring: Keyring) -> bytes:
+    return _HEADER + b"".join(b64encode(key) + b"\n" for key in keyring.keys)
+
+
 def _write(path: Path, keyring: Keyring) -> None:
     """Create the file ``path`` exclusively, write the keyring and fsync it."""
-    lines = [b64encode(key) + b"\n" for key in keyring.keys]
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, PRIVATE_FILE)
     try:
         with open(descriptor, "wb") as file:
-            file.write(_HEADER + b"".join(lines))
+            file.write(_encode(keyring))
             file.flush()
             os.fsync(file.fileno())
     except OSError:

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from laminar.consensus.membership import ReplicaSet, check_change
-from laminar.consensus.progress import follow
-from laminar.consensus.quorum import count_votes, majority_reached
+from laminar.consensus.leadership import follow
+from laminar.consensus.membership import ReplicaSet, check_change, count_votes, majority_reached
 from laminar.errors import ConfigError
 
 DATA = Path(__file__).parent / "etcd_raft"

@@ -25,8 +25,7 @@ from laminar.cluster.gossip.message_builder import MessageBuilder
 from laminar.cluster.gossip.messages import Delta
 from laminar.cluster.gossip.view import View
 from laminar.errors import ProtocolError
-from laminar.security.datagram_seal import DatagramSealer
-from laminar.security.replay_window import ReplayWindow
+from laminar.security.datagram_seal import DatagramSealer, ReplayWindow
 from laminar.shuffle import window
 from laminar.shuffle.inbound import session
 from laminar.shuffle.retained.fetch import Fetch

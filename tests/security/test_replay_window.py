@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from laminar.security.replay_window import ReplayWindow
+from laminar.security.datagram_seal import ReplayWindow
 
 SIZE = 8
 NUMBERS = st.integers(0, 40) | st.integers(0, 2**64 - 1)

@@ -20,8 +20,7 @@ import anyio
 import anyio.to_thread
 from anyio.abc import Process, TaskGroup
 
-from laminar.bus.bus import Bus, Dial
-from laminar.bus.subscription import Subscription
+from laminar.bus.bus import Bus, Dial, Subscription
 from laminar.config.shuffle import ENCRYPTION_REMEDY
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
 from laminar.hosting.activity import ActivityProbe
