@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Awaitable, Callable, Sequence
 from urllib.parse import parse_qs
 
 import anyio
@@ -15,9 +15,7 @@ from laminar.admin.client import AdminClient
 from laminar.admin.link import TOKEN_PARAMETER
 from laminar.cli.signals import EXIT_SIGNAL, until_signal
 from laminar.cli.streams import EXIT_FAILURE, EXIT_OK, give_up, print_error
-from laminar.cli.text import one_line
 from laminar.config.secret_file import read_secret
-from laminar.errors import ConfigError, LaminarError
 from laminar.security import keyring_file
 from laminar.security.keyring import Keyring
 from laminar.support.paths import user_path
@@ -41,7 +39,15 @@ def admin_request(
         async with AdminClient(addr.rstrip("/"), token=token, keyring=keyring) as client:
             await question(arguments, client)
 
-    return anyio.run(partial(exit_code, work), backend="asyncio")
+    return exit_code(work)
+
+
+def print_answer(arguments: argparse.Namespace, answer: object, lines: Sequence[str]) -> None:
+    """Print ``answer`` as JSON if ``arguments`` ask for that, and otherwise ``lines``."""
+    if arguments.json:
+        print(json.dumps(answer), flush=True)
+    elif lines:
+        print("\n".join(lines), flush=True)
 
 
 def _configured_keys(arguments: argparse.Namespace) -> Keyring | None:
@@ -59,20 +65,15 @@ def _configured_keys(arguments: argparse.Namespace) -> Keyring | None:
     return Keyring(keys) if keys else None
 
 
-async def exit_code(work: Callable[[], Awaitable[None]]) -> int:
-    """Run ``work`` and map its outcome to an exit code."""
+def exit_code(work: Callable[[], Awaitable[None]]) -> int:
+    """Run ``work``, which prints, until a signal; returns the exit code."""
     try:
-        stopped_by = await until_signal(work)
-    except ConfigError:
-        raise
+        stopped_by = anyio.run(until_signal, work)
     except BrokenPipeError:  # the reader closed the pipe
         give_up(sys.stdout)
         return EXIT_OK
     except OSError as error:
         print_error(f"laminar: cannot write the response: {error.strerror}")
         give_up(sys.stdout)
-        return EXIT_FAILURE
-    except LaminarError as error:
-        print_error(f"laminar: {one_line(error)}")
         return EXIT_FAILURE
     return EXIT_OK if stopped_by is None else EXIT_SIGNAL + stopped_by

@@ -11,10 +11,9 @@ from importlib import import_module
 from typing import Any, Final, NoReturn
 
 import laminar
-from laminar.cli.options import control_plane, nodes, operations, shuffle, sql, streaming
-from laminar.cli.options import map as map_options
-from laminar.cli.streams import EXIT_INTERRUPTED, open_closed, print_error, settle
-from laminar.errors import ConfigError
+from laminar.cli.options import control_plane, nodes, operations, queries, shuffle, streaming
+from laminar.cli.streams import EXIT_INTERRUPTED, failed, open_closed, print_error, settle
+from laminar.errors import ConfigError, LaminarError
 from laminar.support.option_names import spelling
 from laminar.support.redaction import without_secrets
 
@@ -24,7 +23,7 @@ _DASHBOARD_AT: Final = re.compile(r"(^| )--dashboard(=| [\w.:\[\]-]*:\d+( |$))")
 """Python's ``dashboard="HOST:PORT"`` as a flag, which would take the address for an input."""
 
 _GROUPS: Final = {
-    "batch jobs": (shuffle, map_options, sql),
+    "batch jobs": (shuffle, queries),
     "streaming jobs": (streaming,),
     "deployment and monitoring": (operations,),
     "cluster nodes": (nodes,),
@@ -116,6 +115,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     except ConfigError as error:
         print_error(f"laminar: {error}")
         return EXIT_USAGE
+    except LaminarError as error:
+        return failed(error)
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     finally:

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterable
 from typing import Final, TextIO
 
+from laminar.cli.text import one_line
 from laminar.support.redaction import without_secrets
 
 EXIT_OK: Final = 0
@@ -35,6 +36,12 @@ def print_error(text: str) -> None:
         print(without_secrets(text), file=sys.stderr, flush=True)
     except OSError:
         give_up(sys.stderr)
+
+
+def failed(error: Exception) -> int:
+    """Report the error that has ended a command; returns the exit code."""
+    print_error(f"laminar: {one_line(error)}")
+    return EXIT_FAILURE
 
 
 def print_lines(lines: Iterable[str]) -> str:

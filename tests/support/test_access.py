@@ -13,7 +13,7 @@ import pytest
 import laminar
 from laminar import flow
 from laminar.batch.worker.environment import usable_spill_dirs
-from laminar.cli.commands import metadata_recovery
+from laminar.cli.commands import metadata as metadata_command
 from laminar.errors import StoreError
 from laminar.io.commit.hidden_folders import HiddenFolders
 from laminar.io.commit.output_folder import Staging
@@ -104,7 +104,7 @@ def test_other_own_files_are_private(umask):
     os.chmod(".", 0o755)
     usable_spill_dirs(["spill"], pytest.fail)
     IncarnationFile("incarnation").begin(1)
-    metadata_recovery._save(folder("team", 0o2775) / "backup", b"metadata")
+    metadata_command._save(folder("team", 0o2775) / "backup", b"metadata")
     assert [*map(mode, ["spill", "incarnation", "team/backup"])] == [0o700, 0o600, 0o600]
 
 

@@ -12,10 +12,9 @@ import msgspec
 from laminar.checkpoint.inspection import damages, jobs, records
 from laminar.checkpoint.log import StoreLog
 from laminar.checkpoint.records import Checkpoint
-from laminar.cli.streams import print_error
-from laminar.cli.text import one_line, table
+from laminar.cli.text import table
 from laminar.config.places import check_not_stranded
-from laminar.errors import ConfigError, StoreError
+from laminar.errors import ConfigError
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store
 from laminar.support.paths import is_uri, user_path
@@ -32,14 +31,7 @@ def run(arguments: argparse.Namespace) -> int:
     check_not_stranded(arguments.store, "the store")
     if not is_uri(place := user_path(arguments.store, "the store")) and not Path(place).is_dir():
         raise ConfigError(f"{arguments.store} is not a folder")
-    try:
-        return _run(open_store(arguments.store), arguments)
-    except StoreError as error:
-        print_error(f"laminar: {one_line(error)}")
-        return EXIT_DAMAGED
-
-
-def _run(store: Store, arguments: argparse.Namespace) -> int:
+    store = open_store(arguments.store)
     found = jobs(store)
     names = [name for name in found if arguments.job in (None, name)]
     if not names:

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import platform
 import re
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final
 
 import anyio
 
 import laminar
-from laminar.cli.admin_request import exit_code
+from laminar.cli.admin_request import exit_code, print_answer
 from laminar.cli.options.common import node_settings
 from laminar.cli.text import printable
 from laminar.errors import ConfigError
@@ -60,14 +58,16 @@ def run(arguments: argparse.Namespace) -> int:
                 config = await _at_free_port(config, arguments.advertise)
             verdicts[-1:-1] = await _reverse_probe(config, findings, arguments.timeout)
         wrong = sum(verdict.level is Level.WRONG for verdict in verdicts)
-        if arguments.json:
-            about = _run_details(config, anyio.current_time() - started)
-            print(json.dumps(about | json_object(findings, verdicts)), flush=True)
-        else:
-            print("\n".join(lines(verdicts)), flush=True)
+        about = {
+            "node": config.node,
+            "addr": config.advertise or config.listen,
+            "cluster": config.shuffle.cluster,
+            "version": laminar.__version__,
+            "seconds": round(anyio.current_time() - started, 3),
+        }
+        print_answer(arguments, about | json_object(findings, verdicts), lines(verdicts))
 
-    code = anyio.run(partial(exit_code, work), backend="asyncio")
-    return code or (EXIT_WRONG if wrong else code)
+    return exit_code(work) or (EXIT_WRONG if wrong else 0)
 
 
 def _settings(arguments: argparse.Namespace) -> NodeConfig:
@@ -109,16 +109,6 @@ async def _reverse_probe(config: NodeConfig, findings: Findings, timeout_s: floa
         text = "not asked to connect back, which needs gossip"
         verdicts.append(Verdict(Level.NOTE, f"node {names(others)}", text))
     return verdicts
-
-
-def _run_details(config: NodeConfig, seconds: float) -> dict[str, Any]:
-    return {
-        "node": config.node,
-        "addr": config.advertise or config.listen,
-        "cluster": config.shuffle.cluster,
-        "version": laminar.__version__,
-        "seconds": round(seconds, 3),
-    }
 
 
 def lines(verdicts: Sequence[Verdict]) -> list[str]:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import json
 import sys
-from typing import Any
 from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import admin_request
+from laminar.cli.admin_request import admin_request, print_answer
 from laminar.cli.text import printable, table
 
 
@@ -23,34 +21,23 @@ async def _get(arguments: argparse.Namespace, client: AdminClient) -> None:
     found = await client.get(
         f"/kv/{quote(arguments.node, safe='')}/{quote(arguments.key, safe='')}"
     )
-    if arguments.json:
-        print(json.dumps(found), flush=True)
-    else:  # raw for scripts, but escaped on a terminal
-        value = found["value"]
-        print(printable(value) if sys.stdout.isatty() else value, flush=True)
+    value = found["value"]  # raw for scripts, but escaped on a terminal
+    print_answer(arguments, found, [printable(value) if sys.stdout.isatty() else value])
 
 
 async def _scan(arguments: argparse.Namespace, client: AdminClient) -> None:
     slots: dict[str, dict[str, str]] = await client.get("/kv", prefix=arguments.prefix)
-    if arguments.json:
-        print(json.dumps(slots), flush=True)
-        return
     rows = [
         (node, printable(key), printable(value))
         for node, keys in sorted(slots.items())
         for key, value in sorted(keys.items())
     ]
-    if rows:
-        print("\n".join(table(rows)), flush=True)
+    print_answer(arguments, slots, table(rows))
 
 
 async def _watch(arguments: argparse.Namespace, client: AdminClient) -> None:
     async with client.watch("/kv", prefix=arguments.prefix, watch="1") as events:
         async for event in events:
-            print(json.dumps(event) if arguments.json else _line(event), flush=True)
-
-
-def _line(event: dict[str, Any]) -> str:
-    value = event["value"]
-    what = "deleted" if value is None else f"= {printable(value)}"
-    return f"{event['node']}  {printable(event['key'])} {what}"
+            value = event["value"]
+            what = "deleted" if value is None else f"= {printable(value)}"
+            print_answer(arguments, event, [f"{event['node']}  {printable(event['key'])} {what}"])

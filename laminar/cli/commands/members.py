@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import admin_request
+from laminar.cli.admin_request import admin_request, print_answer
 from laminar.cli.text import printable, table
 
 HEAD: Final = ("ID", "STATE", "ADDRESS", "SINCE", "DATA")
@@ -57,10 +56,7 @@ async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
     statistics = await client.get("/statistics")
     members = (await client.get("/members"))["members"]
     found = [described(member, statistics) for member in members]
-    if arguments.json:
-        print(json.dumps(found), flush=True)
-    else:
-        print("\n".join(table([HEAD, *map(row, found)])), flush=True)
+    print_answer(arguments, found, table([HEAD, *map(row, found)]))
 
 
 async def _follow(arguments: argparse.Namespace, client: AdminClient) -> None:
@@ -68,11 +64,8 @@ async def _follow(arguments: argparse.Namespace, client: AdminClient) -> None:
         async for member in members:
             found = described(member, await client.get("/statistics"))
             now = datetime.now(UTC).astimezone()
-            if arguments.json:
-                line = {"time": now.isoformat(timespec="milliseconds"), **found}
-                print(json.dumps(line), flush=True)
-            else:
-                print("  ".join([f"{now:%H:%M:%S}", *row(found)]), flush=True)
+            timed = {"time": now.isoformat(timespec="milliseconds"), **found}
+            print_answer(arguments, timed, ["  ".join([f"{now:%H:%M:%S}", *row(found)])])
 
 
 def _connected(end: Mapping[str, Any], node: str) -> bool:

@@ -19,10 +19,10 @@ import anyio
 
 from laminar.cli.options.common import node_settings
 from laminar.cli.signals import until_signal
-from laminar.cli.streams import EXIT_FAILURE, EXIT_OK, give_up, print_error
-from laminar.cli.text import one_line, printable
+from laminar.cli.streams import EXIT_OK, give_up
+from laminar.cli.text import printable
 from laminar.config import ADMIN_ADDR, ShardsConfig
-from laminar.errors import ConfigError, LaminarError
+from laminar.errors import ConfigError
 from laminar.node.config import NodeConfig
 from laminar.node.events import Event
 from laminar.node.node import Node
@@ -51,7 +51,8 @@ def run(arguments: argparse.Namespace) -> int:
     elif arguments.restart:
         raise ConfigError("--restart requires --shards")
     options = {"use_uvloop": find_spec("uvloop") is not None}
-    return anyio.run(_until_signal, work, backend="asyncio", backend_options=options)
+    anyio.run(_until_signal, work, backend_options=options)
+    return EXIT_OK
 
 
 def load_function(name: str) -> ShardFunction:
@@ -139,13 +140,6 @@ async def _run_node(
             await function(node)
 
 
-async def _until_signal(work: Work) -> int:
+async def _until_signal(work: Work) -> None:
     lifetime = anyio.CancelScope()
-    try:
-        await until_signal(partial(work, lifetime), lifetime.cancel)
-    except ConfigError:
-        raise
-    except LaminarError as error:
-        print_error(f"laminar: {one_line(error)}")
-        return EXIT_FAILURE
-    return EXIT_OK
+    await until_signal(partial(work, lifetime), lifetime.cancel)

@@ -16,7 +16,7 @@ from laminar.batch.request.worker_options import HostingOptions
 from laminar.cli.options.workers import parsed_options
 from laminar.cli.streams import EXIT_FAILURE, EXIT_INTERRUPTED, print_error
 from laminar.cli.text import one_line
-from laminar.errors import ConfigError, LaminarError, WorkerError
+from laminar.errors import ConfigError, WorkerError
 from laminar.flow import Job
 from laminar.flow import run as run_job
 from laminar.node.settings import read_config
@@ -48,17 +48,14 @@ def run(arguments: argparse.Namespace) -> int:
             allow_incomplete=arguments.allow_incomplete,
             **asdict(parsed_options(HostingOptions, arguments)),
         )
-    except ConfigError:
-        raise
     except KeyboardInterrupt:
         print_error("laminar: interrupted; the same command resumes from the last checkpoint")
         return EXIT_INTERRUPTED
-    except LaminarError as error:
+    except WorkerError as error:  # other errors occur before the job starts
         print_error(f"laminar: {one_line(error)}")
-        if isinstance(error, WorkerError):  # other errors occur before the job starts
-            print_error(
-                "laminar: fix the cause; the same command then resumes from the last checkpoint"
-            )
+        print_error(
+            "laminar: fix the cause; the same command then resumes from the last checkpoint"
+        )
         return EXIT_FAILURE
     return 0
 

@@ -134,9 +134,7 @@ def json_object(summary: Summary) -> dict[str, Any]:
 
 
 def _dry_run(spec: JobSpec, as_json: bool) -> int:
-    from laminar.repartition.planner.preview import (
-        preview,  # loads Arrow, which a run leaves to workers
-    )
+    from laminar.repartition.planner.preview import preview  # loads Arrow, unlike a run
 
     found = preview(spec)
     for note in found.notes:

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import json
 from typing import Any, Final
 
 import anyio
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import admin_request
+from laminar.cli.admin_request import admin_request, print_answer
 from laminar.cli.commands.voters import lines
 from laminar.cli.text import printable
 from laminar.consensus.membership import CLUSTER_VERSION
@@ -32,24 +31,17 @@ def run(arguments: argparse.Namespace) -> int:
 async def _show(arguments: argparse.Namespace, client: AdminClient) -> None:
     status = await _leader_view(client)
     if status is not None:
-        text = (
-            json.dumps(status | {"quorum": True})
-            if arguments.json
-            else "\n".join(_describe(status))
-        )
-        print(text, flush=True)
+        print_answer(arguments, status | {"quorum": True}, _describe(status))
         return
     node = await client.get("/statistics")
     local = node["consensus"]
-    if arguments.json:
-        verdict = {"leader": None, "quorum": False, "advice": NO_QUORUM_ADVICE}
-        print(json.dumps((local or {}) | verdict), flush=True)
-    elif local is None:
+    if local is None:
         members = ", ".join(f"{name} {member['state']}" for name, member in node["members"].items())
-        print(printable(f"{node['node']} has no replica and sees: {members}"), flush=True)
+        view = [printable(f"{node['node']} has no replica and sees: {members}")]
     else:
-        title = printable(f"local view of {local['replica']} ({local['role']})")
-        print("\n".join([title, *_describe(local)]), flush=True)
+        view = [printable(f"local view of {local['replica']} ({local['role']})"), *_describe(local)]
+    verdict = {"leader": None, "quorum": False, "advice": NO_QUORUM_ADVICE}
+    print_answer(arguments, (local or {}) | verdict, view)
     raise MetadataUnavailableError(f"no quorum: {NO_QUORUM_ADVICE}")
 
 

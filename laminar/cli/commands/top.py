@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import textwrap
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
 from typing import Any, Final
 
@@ -125,5 +125,4 @@ def _wait(wait: Wait) -> tuple[str, ...]:
 
 
 def _value(figure: Figure) -> str:
-    show: Callable[[float], str] = count if figure.unit == "rows" else size
-    return show(figure.value)
+    return count(figure.value) if figure.unit == "rows" else size(figure.value)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import json
 from typing import Any, Final
 from urllib.parse import quote
 
 from laminar.admin.client import AdminClient
-from laminar.cli.admin_request import admin_request
+from laminar.cli.admin_request import admin_request, print_answer
 from laminar.cli.streams import print_error
 from laminar.cli.text import printable, table
 from laminar.support.units import count
@@ -32,7 +31,7 @@ async def _work(arguments: argparse.Namespace, client: AdminClient) -> None:
         status = await client.get("/voters")
     else:
         status = await client.change(METHODS[action], f"/voters/{quote(node, safe='')}")
-    print(json.dumps(status) if arguments.json else "\n".join(lines(status)), flush=True)
+    print_answer(arguments, status, lines(status))
 
 
 def lines(status: dict[str, Any]) -> list[str]:

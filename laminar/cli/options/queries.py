@@ -1,4 +1,4 @@
-"""Options of ``laminar map``."""
+"""Options of the commands that run a query on named inputs: ``map`` and ``sql``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from laminar.cli.options.inputs import add_input_options
 from laminar.cli.options.outputs import add_output_options
 from laminar.cli.options.shuffle import add_execution_options, add_job_options
 
-DESCRIPTION: Final = """\
+MAP_DESCRIPTION: Final = """\
 Partition the inputs by key, run a DuckDB query ONCE PER PARTITION, and concatenate the results.
 
 The output equals that of one query over all rows if rows with different keys never interact:
@@ -21,7 +21,7 @@ partition separately and causes a warning; `laminar sql` runs such a query over 
 columns that the query uses are read.
 """
 
-EXAMPLES: Final = """\
+MAP_EXAMPLES: Final = """\
 example:
   laminar map --input orders=orders/ --by orders=o_orderkey \\
       --input items=lineitem/ --by items=l_orderkey --out joined/ \\
@@ -30,21 +30,40 @@ example:
 Exit codes are those of laminar shuffle.
 """
 
+SQL_DESCRIPTION: Final = """\
+Run a query over all rows of the inputs. DataFusion plans and executes it, and Laminar moves its
+rows between the workers. Without --out, the result is printed as a table, or with --json as one
+object per row. Requires the extra `sql`.
+"""
 
-def register(add_parser: Adder) -> None:
-    """Add the command and its options."""
+SQL_EXAMPLES: Final = """\
+example:
+  laminar sql 'select o_custkey, count(*) from orders group by 1 order by 2 desc limit 10' \\
+      --input orders=orders/
+
+Exit codes are those of laminar shuffle.
+"""
+
+
+def register(add: Adder) -> None:
+    """Add these commands."""
+    _add_map(add)
+    _add_sql(add)
+
+
+def _add_map(add_parser: Adder) -> None:
     parser = add_command(
         add_parser,
         "map",
         "run a SQL query on each partition of one or more inputs",
-        DESCRIPTION,
-        EXAMPLES,
+        MAP_DESCRIPTION,
+        MAP_EXAMPLES,
         usage="%(prog)s --sql QUERY --input NAME=PATH --by NAME=COL --out DIR [options]",
         conflict_handler="resolve",  # some input options are per input here
     )
     add = partial(add_option, parser)
     add("--sql QUERY", "the query; each input is a table", required=True)
-    add_named_inputs(parser, with_keys=True)
+    _add_named_inputs(parser, with_keys=True)
     add_job_options(parser)
     add("--per-partition", "allow clauses that apply to each partition separately")
     add("--resume", "keep the partitions that an interrupted run into --out has finished")
@@ -57,8 +76,36 @@ def register(add_parser: Adder) -> None:
     add_execution_options(parser)
 
 
-def add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> None:
-    """Add the options of a job with several inputs."""
+def _add_sql(add_parser: Adder) -> None:
+    parser = add_command(
+        add_parser,
+        "sql",
+        "run a SQL query across workers",
+        SQL_DESCRIPTION,
+        SQL_EXAMPLES,
+        usage="%(prog)s QUERY [--input NAME=PATH] [--out DIR] [options]",
+        conflict_handler="resolve",  # some input options are per input here
+    )
+    add = partial(add_option, parser)
+    add("query QUERY", "the query, after any CREATE VIEW statements; each input is a table")
+    _add_named_inputs(parser, with_keys=False)
+    add(
+        "--param NAME=VALUE",
+        'the value of $NAME: JSON, such as 5, true, null, [1,2] or "007", or else text',
+        action="append",
+        default=[],
+    )
+    add(
+        "--time-zone ZONE",
+        "the zone of all timestamps that have one, like Europe/Berlin (default: their own)",
+    )
+    add_job_options(parser)
+    add("--explain", "print the stages; run nothing")
+    add_output_options(parser)
+    add_execution_options(parser, json_help="print JSON: the summary, or without --out each row")
+
+
+def _add_named_inputs(parser: argparse.ArgumentParser, *, with_keys: bool) -> None:
     add_input_options(parser)
     parser.set_defaults(select=None, where=None, csv_types=None, folder_types=None, bad_rows=None)
     parser.set_defaults(json_types=None, dry_run=False, split_hot_keys=False)
