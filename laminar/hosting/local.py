@@ -22,7 +22,6 @@ from anyio.abc import ByteReceiveStream, Process
 
 import laminar
 from laminar.errors import WorkerError
-from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.arrow_build import has_jemalloc
 from laminar.hosting.host import LineSplitter, WorkerProcess
 from laminar.hosting.links.network import DEFAULT_OPTIONS, NetworkOptions, WorkerNetwork, new_key
@@ -96,6 +95,33 @@ class LocalHost:
         finally:
             while self._preloaded:
                 self._preloaded.pop()[1].discard()
+
+
+class ActivityProbe:
+    """Tells a process that is silent because a call holds the GIL from one that is stopped.
+
+    A thread that waits for the GIL wakes up every few milliseconds, which the kernel counts. A
+    process that a signal, a debugger or a frozen control group has stopped is not scheduled at all.
+    """
+
+    def __init__(self, pid: int) -> None:
+        self._pid = pid
+        self._switches = 0
+
+    def has_run(self) -> bool:
+        """Whether the process was scheduled since the last call."""
+        import psutil  # most jobs end before any worker is silent
+
+        try:
+            process = psutil.Process(self._pid)
+            status, switches = process.status(), sum(process.num_ctx_switches())
+        except psutil.NoSuchProcess:
+            return False
+        before, self._switches = self._switches, switches
+        if status in (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP):
+            return False
+        is_counted = switches > 0  # some sandboxes always report zero
+        return status == psutil.STATUS_RUNNING or not is_counted or switches != before
 
 
 class ChildProcess(WorkerProcess):

@@ -179,11 +179,13 @@ class EventLog:
 
         ``sources`` has the most recent source address for each reason.
         """
-        words = REFUSALS[kind]
-        for reason, count in self._due(kind, counts, now):
-            source = sources.get(reason)
-            text = _refusal(kind, words[reason], count, source)
-            yield Event(kind, text, addr=source, reason=reason, count=count)
+        for reason, why in REFUSALS[kind].items():
+            total, source = counts.get(reason, 0), sources.get(reason)
+            reported, at = self._reported.get((kind, reason), (0, -REPEAT_S))
+            if total > reported and now >= at + REPEAT_S:
+                self._reported[kind, reason] = total, now
+                text = _refusal(kind, why, total - reported, source)
+                yield Event(kind, text, addr=source, reason=reason, count=total - reported)
 
     def _self(self, member: Member) -> Event | None:
         before, self._incarnation = self._incarnation, int(member.incarnation)
@@ -219,14 +221,6 @@ class EventLog:
         if before.addr != addr:
             return _of(member, "moved", f"{node} has moved to {addr}", addr)
         return None
-
-    def _due(self, kind: str, counts: Mapping[str, int], now: float) -> Iterator[tuple[str, int]]:
-        for reason in REFUSALS[kind]:
-            count = counts.get(reason, 0)
-            reported, at = self._reported.get((kind, reason), (0, -REPEAT_S))
-            if count > reported and now >= at + REPEAT_S:
-                self._reported[kind, reason] = count, now
-                yield reason, count - reported
 
 
 def _refusal(kind: str, why: str, count: int, source: str | None) -> str:

@@ -353,10 +353,8 @@ class Node(DataPlane):
         Returns their ids, sorted. After ``stall_warning_s``, it logs the links that fail.
         """
         watches = self.watch_members(), self.kv.watch(SHUFFLE_ADDR_KEY)
-        problems, warning_s = (
-            self._require(self._links).problems,
-            self.config.shuffle.stall_warning_s,
-        )
+        problems = self._require(self._links).problems
+        warning_s = self.config.shuffle.stall_warning_s
         return await wait_ready(min_members, self.reachable, watches, problems, warning_s)
 
     def link_failures(self) -> tuple[str, ...]:
@@ -448,10 +446,8 @@ class Node(DataPlane):
 
     def _status(self, logger: EventLogger) -> bytes:
         """Encode the response to a health probe."""
-        members, consensus = (
-            self.members().values(),
-            self._require(self._control_plane).statistics(),
-        )
+        members = self.members().values()
+        consensus = self._require(self._control_plane).statistics()
         voters, calls_back = self.config.voters, self._agent is not None
         refused, links = logger.refusals(), self.link_failures()
         gil_wait_s = GIL_MONITOR.statistics().recent_wait_s

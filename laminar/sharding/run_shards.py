@@ -14,10 +14,12 @@ port stays bound throughout, so that clients that connect during a restart wait 
 
 from __future__ import annotations
 
+import multiprocessing
 import pickle
 import random
+import signal
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from importlib.util import find_spec
 from typing import Final
@@ -27,20 +29,26 @@ import anyio
 from laminar.config import ShardsConfig
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, WorkerError
+from laminar.hosting.host import LIKELY_CAUSES
 from laminar.net.address import SHARD_MAX
 from laminar.net.dispatcher import Dispatcher
+from laminar.net.handover import HandedNetwork
 from laminar.net.tcp import TcpListener, TcpNetwork
 from laminar.net.udp import UdpNetwork, UdpSocket
 from laminar.node.config import NodeConfig
 from laminar.node.event_logger import log
 from laminar.node.events import Event
 from laminar.node.shared_port import open_at_one_port
-from laminar.sharding.process import ShardProcess
-from laminar.sharding.shard import Shard, ShardFunction
+from laminar.sharding.shard import READY, Shard, ShardFunction, run_shard
 from laminar.support.backoff import backoff_s
 
 RESTART_BACKOFF_S: Final = 0.5
 """Initial backoff before the shards restart."""
+# A child must not share threads, event loop or sockets with its parent.
+_CONTEXT: Final = multiprocessing.get_context("spawn")
+
+POLL_INTERVAL_S: Final = 0.5
+"""Interval for polling a process's exit status."""
 
 
 @checks_arguments()
@@ -72,6 +80,74 @@ def run_shards(
     options = {"use_uvloop": find_spec("uvloop") is not None}
     supervisor = Supervisor(config, shards, function, settings)
     anyio.run(supervisor.run, backend_options=options)
+
+
+class ShardProcess:
+    """One shard as its parent sees it. :mod:`laminar.hosting.pool` says why it is no worker."""
+
+    def __init__(self, shard: Shard, network: HandedNetwork) -> None:
+        self.number = shard.number
+        self._output: list[str] = []
+        self._control, control = _CONTEXT.Pipe()
+        arguments = (shard, network, control)
+        self._process = _CONTEXT.Process(target=run_shard, args=arguments, name=f"{shard.number}")
+        self._process.start()
+        network.close()
+        control.close()
+
+    @property
+    def pid(self) -> int | None:
+        """The process id."""
+        return self._process.pid
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the shard has reported that it is ready."""
+        return READY in self._output
+
+    async def wait_ready(self) -> None:
+        """Wait until the shard is ready. Never returns if it fails; see :meth:`wait_ended`."""
+        await anyio.wait_readable(self._control)
+        self._listen()
+        if not self.is_ready:
+            await anyio.sleep_forever()
+
+    def serve(self) -> None:
+        """Tell the shard to start its function, once all shards are ready."""
+        with suppress(OSError):  # it has just died
+            self._control.send(READY)
+
+    def dismiss(self) -> None:
+        """Ask the shard to stop, by closing the control pipe."""
+        self._control.close()
+
+    def kill(self) -> None:
+        """Kill the process if it is still running."""
+        self._process.kill()
+
+    async def wait_ended(self) -> str | None:
+        """Wait for the process to exit; return the failure reason, or ``None`` on success."""
+        while self._process.exitcode is None:
+            # Forked children may outlive the process and keep the sentinel open.
+            with anyio.move_on_after(POLL_INTERVAL_S):
+                await anyio.wait_readable(self._process.sentinel)
+        self._listen()
+        code, name = self._process.exitcode or 0, f"shard {self.number}"
+        why = [word for word in self._output if word != READY]
+        if why:
+            return f"{name} failed: {why[0]}"
+        if code < 0:
+            cause = LIKELY_CAUSES.get(-code, "")
+            return f"{name} was killed by {signal.Signals(-code).name}{cause}"
+        if code:
+            return f"{name} exited with code {code}"
+        return None if self.is_ready else f"{name} exited before it was ready"
+
+    def _listen(self) -> None:
+        """Read the pending messages from the control pipe."""
+        with suppress(EOFError, OSError):
+            while self._control.poll():
+                self._output.append(self._control.recv())
 
 
 class Supervisor:
@@ -141,7 +217,6 @@ class Supervisor:
             await anyio.sleep(backoff_s(failures, RESTART_BACKOFF_S, longest_s, rng))
 
     async def _open(self, stack: AsyncExitStack) -> Dispatcher:
-        """Bind the port."""
         listen, shuffle = self._config.listen, self._config.shuffle
         own = await stack.enter_async_context(AsyncExitStack())
 

@@ -55,10 +55,8 @@ class Shard:
         at = config.advertise or self.local_addr
         peers = dict(config.peers)
         if peers:
-            peers |= {
-                shard_id(config.node, shard_number): shard_addr(shard_number, at)
-                for shard_number in range(self.count)
-            }
+            for other in range(self.count):
+                peers[shard_id(config.node, other)] = shard_addr(other, at)
             del peers[shard_id(config.node, number)]
         if number == 0:
             return replace(config, peers=peers)

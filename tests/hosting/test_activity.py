@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 
-from laminar.hosting.activity import ActivityProbe
+from laminar.hosting.local import ActivityProbe
 from tests.hosting.running_clusters import wait_for
 
 HOLDS_GIL = """

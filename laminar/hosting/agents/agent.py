@@ -23,7 +23,6 @@ from anyio.abc import Process, TaskGroup
 from laminar.bus.bus import Bus, Dial, Subscription
 from laminar.config.shuffle import ENCRYPTION_REMEDY
 from laminar.errors import PeerLostError, PeerUnreachableError, WorkerError
-from laminar.hosting.activity import ActivityProbe
 from laminar.hosting.agents.conversation import (
     JOB,
     TLS_REMEDY,
@@ -50,7 +49,7 @@ from laminar.hosting.agents.messages import (
 from laminar.hosting.agents.outages import DriverDeadline, outage_max_s
 from laminar.hosting.links.addresses import own_host
 from laminar.hosting.links.network import WORKER_PROTOCOL, NetworkOptions, WorkerNetwork
-from laminar.hosting.local import Piecewise, follow, kill, start
+from laminar.hosting.local import ActivityProbe, Piecewise, follow, kill, start
 from laminar.model import Incarnation, NodeId
 from laminar.net.address import ip_of
 from laminar.net.link_failure import LinkEnds, Symptom, symptom_of
@@ -148,9 +147,10 @@ async def serve(ticket: Ticket, current: _Current) -> None:
     local, options = NodeId(ticket.agent), NetworkOptions(**ticket.options)
     config = bus_config(ticket.key, options)
     incarnation = Incarnation(time.time_ns())
-    dial = _to_one_process(Dialler(local, incarnation, config, Credentials(config, None)).dial)
     deadline = DriverDeadline(options.reconnect_timeout_s, anyio.current_time())
-    dial = _recording_failures(dial, deadline)
+    dial = _to_one_process(
+        Dialler(local, incarnation, config, Credentials(config, None)).dial, deadline
+    )
     async with Bus(local, incarnation, dial, secrets.SystemRandom(), config) as bus:
         packets = bus.subscribe(TOPIC)
         bus.join(JOB, ticket.address)
@@ -188,34 +188,26 @@ async def serve(ticket: Ticket, current: _Current) -> None:
             )
 
 
-def _to_one_process(dial: Dial) -> Dial:
+def _to_one_process(dial: Dial, deadline: DriverDeadline) -> Dial:
     """Wrap ``dial`` to accept only the first incarnation of the driver that answers.
 
     A restarted driver at the same address has no state for the conversation or the worker.
+    ``deadline`` is told how attempts fail, which the bus reports only as text.
     """
     first: dict[NodeId, Incarnation] = {}
 
     async def checked(peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
-        dialled = await dial(peer, addr, purpose, budget)
-        if first.setdefault(peer, dialled.incarnation) != dialled.incarnation:
-            dialled.stream.close()
-            raise PeerLostError(f"the driver at {addr} has restarted", peer=peer)
-        return dialled
-
-    return checked
-
-
-def _recording_failures(dial: Dial, deadline: DriverDeadline) -> Dial:
-    """Wrap ``dial`` to tell ``deadline`` how attempts fail, which the bus reports only as text."""
-
-    async def recorded(peer: NodeId, addr: str, purpose: Purpose, budget: DialBudget) -> Dialled:
         try:
-            return await dial(peer, addr, purpose, budget)
+            dialled = await dial(peer, addr, purpose, budget)
+            if first.setdefault(peer, dialled.incarnation) != dialled.incarnation:
+                dialled.stream.close()
+                raise PeerLostError(f"the driver at {addr} has restarted", peer=peer)
         except Exception as error:
             deadline.dial_failed(symptom_of(error), anyio.current_time())
             raise
+        return dialled
 
-    return recorded
+    return checked
 
 
 async def _reach(bus: Bus, address: str, deadline: DriverDeadline) -> None:

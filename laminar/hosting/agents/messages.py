@@ -9,7 +9,7 @@
 from __future__ import annotations
 
 import platform
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
 import msgspec
 
@@ -98,8 +98,9 @@ class Exit(msgspec.Struct, frozen=True, tag="Exit"):
 Order: TypeAlias = LinkCheck | Start | Input | EndOfInput | Kill
 Event: TypeAlias = LinkCheck | Greeting | Started | Running | StdoutData | StderrData | Exit
 
-_ORDERS: Final = msgspec.msgpack.Decoder(Order)
-_EVENTS: Final = msgspec.msgpack.Decoder(Event)
+_T = TypeVar("_T")
+_ORDERS: Final[msgspec.msgpack.Decoder[Order]] = msgspec.msgpack.Decoder(Order)
+_EVENTS: Final[msgspec.msgpack.Decoder[Event]] = msgspec.msgpack.Decoder(Event)
 
 
 def encode(message: Order | Event) -> bytes:
@@ -109,17 +110,15 @@ def encode(message: Order | Event) -> bytes:
 
 def decode_order(payload: bytes) -> Order:
     """Decode a message from the driver. Raises :class:`~laminar.errors.ProtocolError`."""
-    order: Order = _decode(_ORDERS, payload)
-    return order
+    return _decode(_ORDERS, payload)
 
 
 def decode_event(payload: bytes) -> Event:
     """Decode a message from an agent. Raises :class:`~laminar.errors.ProtocolError`."""
-    event: Event = _decode(_EVENTS, payload)
-    return event
+    return _decode(_EVENTS, payload)
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[Any], payload: bytes) -> Any:
+def _decode(decoder: msgspec.msgpack.Decoder[_T], payload: bytes) -> _T:
     try:
         return decoder.decode(payload)
     except msgspec.MsgspecError as error:

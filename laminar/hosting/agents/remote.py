@@ -255,7 +255,6 @@ class RemoteHost(anyio.AsyncContextManagerMixin):
         self._bus.take(accepted)
 
     async def _listen(self) -> None:
-        """Receive and dispatch messages from agents."""
         async for agent, packet in self._bus.subscribe(TOPIC):
             if agent in self._gone:
                 continue

@@ -151,15 +151,9 @@ class DaskCluster:
         with closed_on_error(self), self._connected():
             if self._choose_size() and not patience.is_elastic:
                 patience.wait_for(self._choose_size)
-            names = [
-                worker_address
-                for worker_address in self._workers()
-                if not worker_address.startswith("inproc:")
-            ]
-        by_host = {
-            worker_address.rpartition(":")[0]: worker_address
-            for worker_address in (name.split("://")[-1] for name in names)
-        }
+            names = [name for name in self._workers() if not name.startswith("inproc:")]
+        addresses = (name.split("://")[-1] for name in names)
+        by_host = {addr.rpartition(":")[0]: addr for addr in addresses}
         self.addresses = (self.address, *by_host.values())
 
     def _choose_size(self) -> str:

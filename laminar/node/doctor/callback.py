@@ -47,10 +47,7 @@ async def request_callbacks(
     async with AsyncExitStack() as stack:
         if nodes:
             # A new id, because config.node may be that of a running node.
-            own, incarnation = (
-                replace(config, node=guest),
-                Incarnation(time.time_ns()),
-            )
+            own, incarnation = replace(config, node=guest), Incarnation(time.time_ns())
             network, agent = await join_gossip(
                 own, ring, incarnation, network, None, stack, guest=True
             )

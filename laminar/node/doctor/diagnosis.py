@@ -207,12 +207,8 @@ def _answered(addr: str, answer: Answer, missing: Collection[NodeId]) -> Iterato
     about = f"node {answer.node}"
     if answer.status is None:
         text = f"{addr}: responds, but does not report its membership view"
-        yield Verdict(
-            Level.WRONG,
-            about,
-            text,
-            "the node is still starting, or this is a standalone ShuffleReceiver",
-        )
+        advice = "the node is still starting, or this is a standalone ShuffleReceiver"
+        yield Verdict(Level.WRONG, about, text, advice)
     elif answer.small_datagrams:
         text, advice = Symptom.LARGE_DATAGRAMS.value
         yield Verdict(Level.WRONG, about, f"{addr}: over UDP, {text}", advice, "UDP")

@@ -116,9 +116,8 @@ class Doctor:
                     for target in dict.fromkeys(targets):
                         probes.start_soon(self._probe, target, found)
         # One response per name is enough: it may have both IPv4 and IPv6 addresses.
-        self._findings.answers[addr] = [
-            response for response in found if not response.reason
-        ] or found[:1]
+        responses = [answer for answer in found if not answer.reason]
+        self._findings.answers[addr] = responses or found[:1]
         for status in (answer.status for answer in found if answer.status is not None):
             for member in not_left(status.members):
                 if member.addr is not None:

@@ -37,16 +37,13 @@ class DeadMembers:
 
     def among(self, members: Mapping[NodeId, Member], wall_s: float) -> dict[NodeId, Member]:
         """Return ``members`` plus the retained dead ones, with ``gone_at`` filled in."""
-        found = dict(members)
+        found, kept_since = dict(members), wall_s - self._dead_kept_s
         for node, dead in list(self._gone.items()):
             known = members.get(node)
             if known is not None:
                 if known.state is dead.state:
                     found[node] = replace(known, gone_at=dead.gone_at)
-            elif (
-                dead.state is MemberState.DEAD
-                and wall_s - (dead.gone_at or 0.0) < self._dead_kept_s
-            ):
+            elif dead.state is MemberState.DEAD and (dead.gone_at or 0.0) > kept_since:
                 found[node] = dead
             else:
                 del self._gone[node]

@@ -48,7 +48,6 @@ class KvMembership:
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        """Begin to watch."""
         self._tasks = await self._stack.enter_async_context(anyio.create_task_group())
         self._tasks.start_soon(self._follow_addresses)
         self._tasks.start_soon(self._follow_connections)
