@@ -77,6 +77,12 @@ def check_positive(config: DataclassInstance) -> None:
             raise ConfigError(f"{limit.name} must be greater than 0, got {value!r}")
 
 
+def check_at_most(config: DataclassInstance, name: str, most: int, reason: str = "") -> None:
+    """Raise :class:`~laminar.errors.ConfigError` if the setting ``name`` exceeds ``most``."""
+    if (value := getattr(config, name)) > most:
+        raise ConfigError(f"{name} must be at most {most} {reason}".rstrip() + f", got {value}")
+
+
 def expand_paths(config: DataclassInstance, *names: str) -> None:
     """Make the settings ``names``, which are paths or None, absolute."""
     for name in names:

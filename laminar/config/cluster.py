@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from laminar.config.arguments import checks_arguments
-from laminar.config.checks import MIB, check_order, check_positive, expand_paths
+from laminar.config.checks import MIB, check_at_most, check_order, check_positive, expand_paths
 from laminar.errors import ConfigError
 
 
@@ -33,8 +33,7 @@ class DatagramConfig:
                 "datagram_bytes_max must be between 512 and 65507 (the UDP limit), got "
                 f"{self.datagram_bytes_max}"
             )
-        if self.reordered_max > 65536:
-            raise ConfigError(f"reordered_max must be at most 65536, got {self.reordered_max}")
+        check_at_most(self, "reordered_max", 65536)
 
 
 @checks_arguments()
@@ -179,5 +178,4 @@ class GossipConfig:
 
     def __post_init__(self) -> None:
         check_positive(self)
-        if self.phi_threshold > 100:
-            raise ConfigError(f"phi_threshold must be at most 100, got {self.phi_threshold!r}")
+        check_at_most(self, "phi_threshold", 100)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from laminar.config.arguments import checks_arguments
-from laminar.config.checks import KIB, MIB, check_positive, expand_paths
+from laminar.config.checks import KIB, MIB, check_at_most, check_positive, expand_paths
 from laminar.errors import ConfigError
 
 
@@ -39,11 +39,7 @@ class ConsensusConfig:
 
     def __post_init__(self) -> None:
         check_positive(self)
-        if self.message_bytes_max > 192 * KIB:
-            raise ConfigError(
-                f"message_bytes_max must be at most {192 * KIB} to fit in a bus message, got "
-                f"{self.message_bytes_max}"
-            )
+        check_at_most(self, "message_bytes_max", 192 * KIB, "to fit in a bus message")
         if self.heartbeat_s * 2 > self.election_timeout_s:
             raise ConfigError(
                 f"election_timeout_s ({self.election_timeout_s}) must be at least twice "
@@ -85,11 +81,7 @@ class MetadataConfig:
         check_positive(self)
         if max(self.key_bytes_max, self.value_bytes_max) > self.transaction_bytes_max:
             raise ConfigError("transaction_bytes_max must not be less than the largest value")
-        if self.transaction_bytes_max > 96 * KIB:
-            raise ConfigError(
-                f"transaction_bytes_max must be at most {96 * KIB} to fit in a bus message, got "
-                f"{self.transaction_bytes_max}"
-            )
+        check_at_most(self, "transaction_bytes_max", 96 * KIB, "to fit in a bus message")
 
 
 @checks_arguments()

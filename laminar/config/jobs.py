@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from laminar.config.arguments import checks_arguments
-from laminar.config.checks import CHECKPOINTS_AHEAD_MAX, check_positive
-from laminar.errors import ConfigError
+from laminar.config.checks import CHECKPOINTS_AHEAD_MAX, check_at_most, check_positive
 
 
 @checks_arguments()
@@ -61,8 +60,4 @@ class JobConfig:
     def __post_init__(self) -> None:
         check_positive(self)
         # The final checkpoint, and the one before new nodes join, are exempt from this limit.
-        if self.checkpoints_in_flight_max > CHECKPOINTS_AHEAD_MAX - 2:
-            raise ConfigError(
-                f"checkpoints_in_flight_max must be at most {CHECKPOINTS_AHEAD_MAX - 2}, "
-                f"got {self.checkpoints_in_flight_max}"
-            )
+        check_at_most(self, "checkpoints_in_flight_max", CHECKPOINTS_AHEAD_MAX - 2)

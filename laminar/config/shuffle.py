@@ -15,6 +15,7 @@ from laminar.config.checks import (
     Compression,
     Validation,
     WireCompression,
+    check_at_most,
     check_keys,
     check_order,
     check_positive,
@@ -238,10 +239,7 @@ class ShuffleConfig:
         check_order(self, "keepalive_interval_s", "keepalive_timeout_s")
         if self.max_frame_bytes >= 2**31:
             raise ConfigError(f"max_frame_bytes must be below 2 GiB, got {self.max_frame_bytes}")
-        if self.channels_max > CHANNELS_MAX:
-            raise ConfigError(
-                f"channels_max must be at most {CHANNELS_MAX}, got {self.channels_max}"
-            )
+        check_at_most(self, "channels_max", CHANNELS_MAX)
         if self.compression not in (None, "auto", "lz4", "zstd"):
             raise ConfigError(
                 f"compression must be None, 'auto', 'lz4' or 'zstd', got {self.compression!r}"

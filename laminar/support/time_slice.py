@@ -19,7 +19,7 @@ SLICE_S: Final = 0.001
 
 
 SLEEP_STEPS: Final = 16
-"""An event loop stall counts for at most ``1 / NAPS`` of a :func:`sleep_awake`."""
+"""An event loop stall counts for at most ``1 / SLEEP_STEPS`` of a :func:`sleep_awake`."""
 
 
 class TimeSlice:

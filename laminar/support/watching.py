@@ -61,7 +61,6 @@ class Watcher(Generic[T]):
             self.wake()
 
     def __aiter__(self) -> Self:
-        """Return the iterator itself."""
         return self
 
     async def __anext__(self) -> T:

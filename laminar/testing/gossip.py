@@ -42,12 +42,7 @@ class GossipNode:
     """One incarnation of a simulated node."""
 
     def __init__(
-        self,
-        world: GossipWorld,
-        core: GossipCore,
-        addr: str,
-        clock_s: float,
-        wall_offset_s: float = 0.0,
+        self, world: GossipWorld, core: GossipCore, addr: str, clock_s: float, wall_offset_s: float
     ) -> None:
         self.core = core
         self.addr = addr
@@ -196,10 +191,8 @@ class GossipWorld:
     def connect(self, one: GossipNode, other: GossipNode, every_s: float) -> None:
         """Simulate a data connection that proves liveness to both nodes every ``every_s``."""
         for node, peer in ((one, other), (other, one)):
-            self.at(
-                self.now + self.rng.random() * every_s,
-                partial(self._report_connection, node, peer, every_s),
-            )
+            report = partial(self._report_connection, node, peer, every_s)
+            self.at(self.now + self.rng.random() * every_s, report)
 
     def _report_connection(self, node: GossipNode, peer: GossipNode, every_s: float) -> None:
         """Report the state of the connection to ``peer`` to ``node``."""
@@ -235,7 +228,7 @@ class GossipWorld:
     def _resolved(self, node: GossipNode, name: str) -> None:
         if not node.running:
             return
-        found = tuple(self.names[known] for known in [name] if known in self.names)
+        found = (self.names[name],) if name in self.names else ()
         if not found or self.rng.random() < self.lookups_lost:
             self.struck["lookup"] += 1
             found = ()
@@ -254,7 +247,7 @@ class GossipWorld:
     def inject(self, source: str, target: str, datagram: bytes) -> None:
         """Send an arbitrary datagram."""
         for when, arrived in self.weather.carry(source, target, datagram, self.now):
-            self.at(when, lambda data=arrived: self._arrive(source, target, data))  # type: ignore[misc]
+            self.at(when, partial(self._arrive, source, target, arrived))
 
     def _send(self, node: GossipNode, outgoing: list[Outgoing]) -> None:
         for addr, datagram in outgoing:

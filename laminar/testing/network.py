@@ -194,7 +194,6 @@ class SimulatedNetwork:
         return dialled
 
     def _choose_faults(self, stream: SimulatedStream) -> None:
-        """Choose the faults of a new connection."""
         faults, rng = self.faults, self.rng
         pipes = (stream.outgoing, stream.incoming)
         if rng.random() < faults.reset:

@@ -201,7 +201,7 @@ async def the_end_of_one_direction_leaves_the_other(network: Network) -> None:
         await ends.near.send_eof()
         expect(await receive_exactly(ends.far, 10), b"last words")
         for _ in range(2):  # EOF is returned repeatedly
-            expect(await ends.far.receive_into(memoryview(bytearray(1))), 0)
+            expect(await _receive_byte(ends.far), 0)
         await ends.far.send_vectored([b"heard"])
         expect(await receive_exactly(ends.near, 5), b"heard")
         await _raises(StreamError, lambda: ends.near.send_vectored([b"after the end"]))
@@ -214,7 +214,7 @@ async def what_was_sent_before_a_close_arrives(network: Network) -> None:
         ends.near.close()
         ends.near.close()  # idempotent
         expect(await receive_exactly(ends.far, 1000), bytes(1000))
-        expect(await ends.far.receive_into(memoryview(bytearray(1))), 0)
+        expect(await _receive_byte(ends.far), 0)
 
 
 async def a_closed_stream_says_so(network: Network) -> None:
@@ -222,39 +222,27 @@ async def a_closed_stream_says_so(network: Network) -> None:
     async with _connected(network) as ends:
         ends.near.close()
         await _raises(StreamClosedError, lambda: ends.near.send_vectored([b"x"]))
-        await _raises(StreamClosedError, lambda: ends.near.receive_into(memoryview(bytearray(1))))
+        await _raises(StreamClosedError, lambda: _receive_byte(ends.near))
 
 
 async def closing_wakes_who_waits(network: Network) -> None:
     """Closing an end makes its blocked receive and send raise as well."""
-    errors: list[BaseException] = []
-
-    async def receive(stream: ByteStream) -> None:
-        errors.append(
-            await _raises(StreamClosedError, lambda: stream.receive_into(memoryview(bytearray(1))))
-        )
-
-    async def send(stream: ByteStream) -> None:
-        errors.append(
-            await _raises(StreamClosedError, lambda: stream.send_vectored([bytes(LARGE_BYTES)]))
-        )
-
     async with _connected(network) as ends, anyio.create_task_group() as tasks:
-        tasks.start_soon(receive, ends.near)
-        tasks.start_soon(send, ends.near)
+        large = [bytes(LARGE_BYTES)]
+        tasks.start_soon(_raises, StreamClosedError, lambda: _receive_byte(ends.near))
+        tasks.start_soon(_raises, StreamClosedError, lambda: ends.near.send_vectored(large))
         await receive_exactly(ends.far, 1024)
         await anyio.wait_all_tasks_blocked()
         ends.near.close()
-    expect(len(errors), 2)
 
 
 async def a_reset_is_a_broken_stream(network: Network) -> None:
     """A peer that closes with unread data breaks the stream in both directions."""
     async with _connected(network) as ends:
         await ends.near.send_vectored([b"nobody reads this"])
-        await ends.far.receive_into(memoryview(bytearray(1)))  # the rest has arrived too
+        await _receive_byte(ends.far)  # the rest has arrived too
         ends.far.close()
-        await _raises(StreamBrokenError, lambda: ends.near.receive_into(memoryview(bytearray(1))))
+        await _raises(StreamBrokenError, lambda: _receive_byte(ends.near))
         await _raises(StreamBrokenError, lambda: ends.near.send_vectored([b"x"]))
 
 
@@ -351,9 +339,13 @@ async def _start_and_cancel(call: Callable[[], Awaitable[object]]) -> None:
         tasks.cancel_scope.cancel()
 
 
-async def _raises(kind: type[StreamError], call: Callable[[], Awaitable[object]]) -> BaseException:
+async def _receive_byte(stream: ByteStream) -> int:
+    return await stream.receive_into(memoryview(bytearray(1)))
+
+
+async def _raises(kind: type[StreamError], call: Callable[[], Awaitable[object]]) -> None:
     try:
         result = await call()
-    except kind as error:
-        return error
+    except kind:
+        return
     raise AssertionError(f"expected {kind.__name__}, but it returned {result!r}")
