@@ -17,7 +17,7 @@ from laminar.io.commit import outputs
 from laminar.io.commit.file_operations import exchange, link, rename
 from laminar.io.naming import MANIFEST, UNFINISHED
 from laminar.support.access import copy_access, copy_owner
-from laminar.support.durable import sync_folder
+from laminar.support.durable import sync_file, sync_folder
 
 
 def changed_folder(staging: Path, out: Path, dropped: Collection[str] | None) -> Path:
@@ -122,7 +122,8 @@ def move_up(staging: Path, out: Path, old: Path) -> None:
     suffixes = {Path(name).suffix for name in outputs.files_in(staging)} - {""}
     marker = out / f"{UNFINISHED}{min(suffixes, default='.parquet')}"
     was_unfinished = marker.exists()
-    _write_durably(marker, outputs.UNFINISHED_TEXT)
+    marker.write_bytes(outputs.UNFINISHED_TEXT)
+    sync_file(marker)
     moves = [(Path(entry.path), old / entry.name) for entry in outputs.entries(out)]
     moves = [move for move in moves if move[0] != marker]
     moves += [(staging / name, out / name) for name in names]
@@ -148,12 +149,3 @@ def move_up(staging: Path, out: Path, old: Path) -> None:
     with suppress(FileNotFoundError):  # see rename
         staging.rmdir()
     sync_folder(out)
-
-
-def _write_durably(path: Path, content: bytes) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)
-    try:
-        os.write(descriptor, content)
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -99,10 +99,9 @@ def open_output(target: Target, run_id: str) -> Output:
         "resume": target.resume,
         "is_shuffle": target.is_shuffle,
         "for_table": writing.table is not None,
+        "append": writing.append,
+        "replace_partitions": writing.replace_partitions and writing.table is None,
     }
-    if not isinstance(target.out, Path):
-        return BucketOutput(target.out, run_id, **options)
-    replaces_folders = writing.replace_partitions and writing.table is None
-    return Staging(
-        target.out, run_id, append=writing.append, replace_partitions=replaces_folders, **options
-    )
+    if isinstance(target.out, Path):
+        return Staging(target.out, run_id, **options)
+    return BucketOutput(target.out, run_id, **options)

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Final, Self
 from laminar.errors import NotFoundError, OutputError, StoreError
 from laminar.io.commit import outputs
 from laminar.io.commit.bucket_claim import Claim, is_run_state
-from laminar.io.commit.replacement import Removal
 from laminar.io.location import display_name
 from laminar.io.naming import (
     IN_A_TABLE,
@@ -49,30 +48,13 @@ _REPLACES_OUTPUT: Final = b"The job replaces an earlier output.\n"
 """Ends a marker. Once that output's files are deleted, nothing else shows that it existed."""
 
 
-class BucketOutput:
+class BucketOutput(outputs.Run):
     """See :class:`~laminar.io.commit.output.Output`."""
 
-    def __init__(
-        self,
-        out: str,
-        run_id: str,
-        *,
-        overwrite: bool,
-        resume: bool,
-        is_shuffle: bool = True,
-        for_table: bool = False,
-        belongs_to_table: bool = False,
-    ) -> None:
+    def __init__(self, out: str, run_id: str, **options: bool) -> None:
+        super().__init__(run_id, **options)
         self.place: str = out
-        self.run_id = run_id
-        self.resumed = False
-        self.removal: Removal | None = None
         self._display_name = display_name(out)
-        self._overwrite = overwrite
-        self._resume, self._is_shuffle = resume, is_shuffle
-        self._for_table = for_table
-        self._belongs_to_table = belongs_to_table
-        self._published = False
         self._manifest: bytes | None = None
         """The manifest that the bucket may have under this run's name."""
         self._found_commit = False
@@ -90,9 +72,7 @@ class BucketOutput:
         with self._failing("write to"):
             names, manifest = self._claim.take()
             self._found_commit = any(map(is_marker, names))
-            if manifest is not None and outputs.resumes(
-                manifest, self._display_name, resume=self._resume, is_shuffle=self._is_shuffle
-            ):
+            if manifest is not None and self._resumes(manifest, self._display_name):
                 self.resumed = True
                 self.save(manifest)
             self._bucket.delete([name for name in names if name.startswith(MANIFEST)])
@@ -113,7 +93,7 @@ class BucketOutput:
         with suppress(StoreError), no_retries_once(lambda: is_interrupted):
             if not self._published:
                 self._give_up(keeps_work=not isinstance(error, outputs.STARTS_OVER))
-            elif self._for_table:
+            elif self.for_table:
                 self._bucket.delete([self._claim.name])
 
     def save(self, manifest: bytes) -> None:
@@ -272,7 +252,7 @@ class BucketOutput:
         for name in self._bucket.names():
             if not name or name.endswith("/"):  # folder placeholders, which some tools create
                 continue
-            if not (self._for_table or is_part(name) or name == SUCCESS or is_run_state(name)):
+            if not (self.for_table or is_part(name) or name == SUCCESS or is_run_state(name)):
                 foreign = name
                 break
             names.append(name)
@@ -282,18 +262,18 @@ class BucketOutput:
         has_marker = any(name.startswith(UNFINISHED) for name in contents)
         # Only the same job inherits the killed run's permission to replace an earlier output.
         is_same_job = self.resumed if is_owner else any(name.startswith(MANIFEST) for name in names)
-        is_interrupted = self._resume and has_marker and SUCCESS not in contents
+        is_interrupted = self.resume and has_marker and SUCCESS not in contents
         continues = is_interrupted and (is_same_job or self._is_unpublished(contents))
-        if self._for_table:
-            if not (continues or self._belongs_to_table):
+        if self.for_table:
+            if not (continues or self.belongs_to_table):
                 outputs.check_table_folder(self._display_name, contents)
         elif foreign or contents:
             outputs.check_replaceable(
                 self._display_name,
                 foreign,
                 has_marker,
-                overwrite=self._overwrite or continues,
-                resume=self._resume,
+                overwrite=self.overwrite or continues,
+                resume=self.resume,
             )
         return names
 

@@ -34,7 +34,6 @@ from laminar.io.commit.hidden_folders import (
     hide_files,
     reveal_files,
 )
-from laminar.io.commit.replacement import Removal
 from laminar.io.naming import IN_A_TABLE, LOCK, MANIFEST, PENDING, STAGED, is_values, marker_names
 from laminar.io.target import File
 from laminar.support.access import (
@@ -51,43 +50,18 @@ if TYPE_CHECKING:
     from laminar.io.hive import Keys
 
 
-class Staging:
-    """A folder to write into, until :meth:`publish`; as a context manager it cleans up.
+class Staging(outputs.Run):
+    """A folder to write into, until it is published; see :class:`.output.Output`."""
 
-    Raises :class:`~laminar.errors.OutputError` from every method that touches the disk.
-    """
-
-    def __init__(
-        self,
-        out: Path,
-        run_id: str,
-        *,
-        overwrite: bool,
-        resume: bool = False,
-        is_shuffle: bool = True,
-        append: bool = False,
-        replace_partitions: bool = False,
-        for_table: bool = False,
-        belongs_to_table: bool = False,
-    ) -> None:
+    def __init__(self, out: Path, run_id: str, **options: bool) -> None:
+        super().__init__(run_id, **options)
         with outputs.failing("access", out):
             self._out = Path(os.path.realpath(out))
         self._display_name = out
-        self.run_id = run_id
-        self._overwrite = overwrite
-        self._resume, self._is_shuffle = resume, is_shuffle
-        self._append = append
-        self._replace_partitions = replace_partitions
-        self._for_table = for_table
-        self._belongs_to_table = belongs_to_table
         self._initial_files: set[str] = set()
         """The files that the output had before the inputs were listed."""
-        self.resumed = False
-        """Whether the staging folder was taken over from an earlier run."""
-        self.removal: Removal | None = None
         self._folders = HiddenFolders(self._out)
         self._created: list[Path] = []
-        self._published = False
         self._in_use = ExitStack()
 
     @property
@@ -105,7 +79,7 @@ class Staging:
             with self._locked():
                 self._check_output()
                 self._make_folder()
-                if self._append:
+                if self.append:
                     self._initial_files = outputs.parts_in(self._out)
         except BaseException as error:
             self._in_use.close()
@@ -167,7 +141,7 @@ class Staging:
                         copy_access(self._hidden("commit"), self.place)
                     self._replace_output(partition)
                     notes = _delete_old_output(self._hidden("old"))
-                self._folders.recover(overwrites=self._overwrite)
+                self._folders.recover(overwrites=self.overwrite)
                 self._discard_older_work()
         except OSError as error:
             # If the run failed now, a retry would append the rows again.
@@ -217,7 +191,7 @@ class Staging:
         return records
 
     def _discard_older_work(self) -> None:
-        self._folders.remove_abandoned(resume=self._resume)
+        self._folders.remove_abandoned(resume=self.resume)
         self._folders.supersede()
 
     def _check_publishable(self, names: Collection[str]) -> None:
@@ -257,9 +231,9 @@ class Staging:
             self._published = True
             return
         dropped = None
-        if self._append:
+        if self.append:
             dropped = self._replaced_files(partition)
-            if self._replace_partitions and self._out.exists():
+            if self.replace_partitions and self._out.exists():
                 from laminar.io.commit.file_metadata import removal_of  # loads Arrow
 
                 self.removal = removal_of(self._out / name for name in dropped)
@@ -274,7 +248,7 @@ class Staging:
 
     def _replaced_files(self, partition: Keys) -> set[str]:
         """The files of the output in the partition folders that this run replaces."""
-        if not self._replace_partitions:
+        if not self.replace_partitions:
             return set()
         from laminar.io.commit.named_partition import check_one_spelling, is_within  # loads Arrow
         from laminar.io.hive import keys_of
@@ -310,10 +284,10 @@ class Staging:
                 out = folders.out
                 self._make_parents(out)
                 locks.enter_context(file_lock(out / LOCK if folders.is_inside else _lock_of(out)))
-                folders.recover(overwrites=self._overwrite and out == self._out)
-            if self._out.exists() and (self._overwrite or self._append):
+                folders.recover(overwrites=self.overwrite and out == self._out)
+            if self._out.exists() and (self.overwrite or self.append):
                 for partition in outputs.interrupted_partitions(self._out):
-                    HiddenFolders(partition).recover(overwrites=self._overwrite)
+                    HiddenFolders(partition).recover(overwrites=self.overwrite)
             yield
 
     def _hidden(self, role: str) -> Path:
@@ -336,10 +310,10 @@ class Staging:
     def _check_output(self) -> None:
         with outputs.failing("access", self._display_name):
             check_not_planted(self._display_name)
-            if self._belongs_to_table or not self._out.exists():
+            if self.belongs_to_table or not self._out.exists():
                 return
             names = [entry.name for entry in outputs.entries(self._out)]
-            if self._for_table:
+            if self.for_table:
                 outputs.check_table_folder(self._display_name, names)
             elif names:
                 self._check_replaceable()
@@ -349,11 +323,11 @@ class Staging:
             self._display_name,
             outputs.foreign(self._out),
             outputs.is_unfinished(self._out),
-            overwrite=self._overwrite,
-            resume=self._resume,
-            append=self._append,
+            overwrite=self.overwrite,
+            resume=self.resume,
+            append=self.append,
         )
-        if self._append and outputs.is_fixed(self._out):
+        if self.append and outputs.is_fixed(self._out):
             raise OutputError(
                 f"{self._display_name} is a mount point, or its parent is not writable, so files "
                 "cannot be added atomically; write to a subfolder"
@@ -378,20 +352,15 @@ class Staging:
 
     def _make_folder(self) -> None:
         """Create the staging folder or take over a resumable one; remove other leftovers."""
-        left = self._folders.resumable(resume=self._resume)
-        if left is not None and outputs.resumes(
-            (left / MANIFEST).read_bytes(),
-            self._display_name,
-            resume=self._resume,
-            is_shuffle=self._is_shuffle,
-        ):
+        left = self._folders.resumable(resume=self.resume)
+        if left is not None and self._resumes((left / MANIFEST).read_bytes(), self._display_name):
             self.resumed = True
             rename(left, self.place)  # this fences the earlier run
             adopt_files(self.place)
         else:
             self._make_new_folder()
         self._in_use.enter_context(outputs.in_use(self.place))
-        self._folders.remove_abandoned(resume=self._resume)
+        self._folders.remove_abandoned(resume=self.resume)
 
     def _make_new_folder(self) -> None:
         """Until the commit, it is open only to those who share the output or its parent.
@@ -399,7 +368,7 @@ class Staging:
         Inside an output it is as open as the results, because a reader that lists hidden folders,
         as pyarrow does, fails on one that it cannot enter.
         """
-        is_of_table = self._for_table or self._belongs_to_table
+        is_of_table = self.for_table or self.belongs_to_table
         is_in_output = self._folders.is_inside or is_of_table or is_values(self._out.name)
         existing = filter(Path.exists, (self._out, self._out.parent))
         mode = 0o777 if is_in_output else max(map(folder_mode_in, existing))

@@ -14,6 +14,7 @@ import stat
 import sys
 from collections.abc import Collection, Container, Iterator
 from contextlib import contextmanager
+from dataclasses import KW_ONLY, dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,6 +27,7 @@ from laminar.errors import (
     StaleFilterError,
 )
 from laminar.io.commit.file_operations import folder_lock, is_locked
+from laminar.io.commit.replacement import Removal
 from laminar.io.naming import (
     DELTA_LOG,
     IN_A_TABLE,
@@ -68,6 +70,34 @@ class EarlierRuns(NamedTuple):
     files: set[str]
     records: dict[str, bytes]
     """The pending records of the runs that can no longer commit, by name."""
+
+
+@dataclass(eq=False)
+class Run:
+    """The options and the state that a run has in a folder and in a bucket alike."""
+
+    run_id: str
+    _: KW_ONLY
+    overwrite: bool
+    resume: bool = False
+    is_shuffle: bool = True
+    for_table: bool = False
+    belongs_to_table: bool = False
+    append: bool = False
+    replace_partitions: bool = False
+    """Like ``append``, it only concerns a folder."""
+    resumed: bool = field(default=False, init=False)
+    removal: Removal | None = field(default=None, init=False)
+    _published: bool = field(default=False, init=False)
+
+    def _resumes(self, manifest: bytes, place: object) -> bool:
+        """Whether this run takes over the work that ``manifest`` lists. If not, logs the reason."""
+        is_same_kind = self.is_shuffle != manifest.startswith(MAP_MANIFEST_START)
+        if self.resume and is_same_kind:
+            return True
+        reason = "it is from another kind of job" if self.resume else "this run does not resume"
+        _log.warning("starting over: unfinished work for %s is deleted, because %s", place, reason)
+        return False
 
 
 @contextmanager
@@ -119,16 +149,6 @@ def check_table_folder(place: object, names: Collection[str]) -> None:
             f"{place} exists and is not empty, and no table refers to it: change or omit "
             f"{spell('--out')}"
         )
-
-
-def resumes(manifest: bytes, place: object, *, resume: bool, is_shuffle: bool) -> bool:
-    """Whether a run takes over the work that ``manifest`` lists. If not, logs the reason."""
-    is_same_kind = is_shuffle != manifest.startswith(MAP_MANIFEST_START)
-    if resume and is_same_kind:
-        return True
-    reason = "it is from another kind of job" if resume else "this run does not resume"
-    _log.warning("starting over: unfinished work for %s is deleted, because %s", place, reason)
-    return False
 
 
 def entries(out: Path) -> Iterator[os.DirEntry[str]]:
