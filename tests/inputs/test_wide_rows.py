@@ -15,7 +15,7 @@ import laminar
 from laminar import flow
 from laminar.io.memory_budget import FIXED_PART_BYTES, MIB, divide
 from laminar.io.read.parquet.batch_sizes import file_batches
-from laminar.io.read.parquet.page_scan import count_rows, scan_pages
+from laminar.io.read.parquet.pages import count_rows, scan_pages
 from tests.inputs.wide_rows import KINDS, skewed_rows, training_rows
 from tests.io.read.test_readers import read as read_batches
 

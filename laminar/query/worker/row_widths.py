@@ -26,7 +26,7 @@ from laminar.io.nested import leaves
 from laminar.io.read.file_facts import READ_ERRORS
 from laminar.io.read.parquet.batch_sizes import BatchSizer, sized_batches
 from laminar.io.read.parquet.footer import chunk_start
-from laminar.io.read.parquet.page_scan import scan_pages
+from laminar.io.read.parquet.pages import scan_pages
 from laminar.io.schema import physical_type
 from laminar.query.memory import BATCH_EXCESS_MAX, WIDE_ROW_BYTES, Memory, has_fixed_size
 from laminar.query.plan import columns, properties, scans

@@ -24,7 +24,7 @@ def open_bucket(uri: str, *, known: bool = False) -> Bucket:
 
             return S3Bucket(uri, known=known)
         if scheme in ("gs", "gcs"):
-            from laminar.storage.cloud.gcs_bucket import GcsBucket
+            from laminar.storage.cloud.s3_bucket import GcsBucket
 
             return GcsBucket(uri, known=known)
         if scheme in AZURE_SCHEMES:

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import IO, Any, Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from botocore import exceptions
+from botocore import UNSIGNED, exceptions
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from botocore.parsers import ResponseParserError
@@ -22,8 +22,9 @@ from laminar.storage.cloud.aws_session import new_session
 from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings, endpoint_of
 from laminar.storage.cloud.bucket import Upload
 from laminar.storage.cloud.failures import Failure, by_response, by_words, with_remedy
+from laminar.storage.cloud.gcs_settings import DEFAULT_ENDPOINT, is_anonymous
 from laminar.storage.cloud.retries import mark_reached, with_retries
-from laminar.storage.cloud.tokens import TokenError
+from laminar.storage.cloud.tokens import TokenError, google_headers
 
 CONNECTIONS: Final = 32
 FIRST_TIMEOUT_S: Final = 4
@@ -235,6 +236,29 @@ class S3Bucket:
             if isinstance(error, ClientError) and error.response["Error"]["Code"] == "NoSuchKey":
                 raise NotFoundError(f"{where}: there is no such object") from error
             raise StoreError(f"{where}: {_reason(error)}") from error
+
+
+class GcsBucket(S3Bucket):
+    """Google Cloud Storage through its S3-compatible API, with the default credentials' token."""
+
+    def _connect(self, uri: SplitResult, config: Config) -> Any:
+        import google.auth  # noqa: F401 - a missing extra is reported when the bucket is opened
+
+        options = {"region_name": "auto", "endpoint_url": DEFAULT_ENDPOINT, **endpoint_of(uri)}
+        theirs = Config(  # GCS supports neither S3's signatures nor its newer checksums
+            signature_version=UNSIGNED,
+            request_checksum_calculation="when_required",
+            response_checksum_validation="when_required",
+        )
+        client: Any = new_session().create_client("s3", config=config.merge(theirs), **options)
+        if not is_anonymous(uri.geturl()):
+            client.meta.events.register("before-send.s3", _authorize)
+        return client
+
+
+def _authorize(request: Any, **_: Any) -> None:
+    for name, value in google_headers().items():
+        request.headers[name] = value
 
 
 class _LargeReads:

@@ -4,8 +4,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar.io.read.parquet.page_headers import peek_page, read_page
-from laminar.io.read.parquet.pages import Pages, pages_of
+from laminar.io.read.parquet.pages import Pages, pages_of, peek_page, read_page
 
 
 @pytest.mark.parametrize("options", [{}, {"write_page_checksum": True}, {"compression": "none"}])

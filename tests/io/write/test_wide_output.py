@@ -8,7 +8,7 @@ import pytest
 
 from laminar.io.memory_budget import MIB, PAGE_BYTES
 from laminar.io.output_options import OutputOptions
-from laminar.io.read.parquet.page_scan import scan_pages
+from laminar.io.read.parquet.pages import scan_pages
 from laminar.io.sort_key import SortKey
 from laminar.io.write import writers
 from laminar.io.write.external_sort import in_order, merged

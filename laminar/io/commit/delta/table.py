@@ -5,20 +5,19 @@ from __future__ import annotations
 import os
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
-from urllib.parse import unquote, urlsplit
+from typing import Any, Final
+from urllib.parse import quote, unquote, urlsplit
 
 import deltalake
 import pyarrow as pa
 from deltalake.exceptions import CommitFailedError
-from deltalake.transaction import AddAction, create_table_with_add_actions
+from deltalake.transaction import AddAction, RemoveAction, create_table_with_add_actions
 
 from laminar.errors import LaminarError, OutputError
 from laminar.io.commit.delta import schema as delta_schema
-from laminar.io.commit.delta.files import live_files, partition_of, removal_arguments
 from laminar.io.commit.delta.merge import Merge
 from laminar.io.commit.named_partition import spelled
 from laminar.io.commit.replacement import (
@@ -33,17 +32,27 @@ from laminar.io.commit.statistics import read_statistics
 from laminar.io.commit.table_schema import is_same_type
 from laminar.io.dialects.delta import arrow_schema
 from laminar.io.hive import keys_of
+from laminar.io.location import below
 from laminar.io.naming import DELTA_LOG
 from laminar.io.nested import walk
 from laminar.io.output_options import OutputOptions
-from laminar.io.read.sources import local_path
+from laminar.io.read.parquet.footer import read_metadata
+from laminar.io.read.sources import local_path, plain_name
 from laminar.io.target import File
 from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
 from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import azure_place
 from laminar.storage.cloud.clients import delta_options
 from laminar.support.option_names import spell
-from laminar.support.paths import check_not_collapsed
+from laminar.support.paths import check_not_collapsed, is_uri
+
+_UNESCAPED: Final = "!$&'()+,/:;=@"
+"""The punctuation that ``deltalake`` leaves as it is in the path of an action."""
+
+_RESPELLED: Final = (
+    "deltalake would spell its path differently in the log, and its rows would stay: write to a "
+    "folder, and replace from there with the engine that wrote this file"
+)
 
 
 class DeltaTable:
@@ -90,11 +99,11 @@ class DeltaTable:
     def named_partition(self) -> Partition:
         """See :meth:`..tables.Table.named_partition`."""
         schema = arrow_schema(self._table.schema())
-        return partition_of(spelled(self.writing.named_partition, schema))
+        return _partition_of(spelled(self.writing.named_partition, schema))
 
     def live_files(self) -> list[LiveFile]:
         """See :meth:`..tables.Table.live_files`."""
-        return [] if self._table is None else list(live_files(self._table, self.folder))
+        return [] if self._table is None else list(_live_files(self._table, self.folder))
 
     def add(
         self,
@@ -193,8 +202,8 @@ class DeltaTable:
                 before = []
             elif base != self._version():
                 earlier = deltalake.DeltaTable(**self._options, version=base)
-                before = list(live_files(earlier, self.folder))
-            partitions = {partition_of(keys_of(file.name)) for file in files}
+                before = list(_live_files(earlier, self.folder))
+            partitions = {_partition_of(keys_of(file.name)) for file in files}
             if self.writing.named_partition:
                 partitions = {self.named_partition()}
             removed = replaced_files(before, removed, partitions)
@@ -230,12 +239,8 @@ class DeltaTable:
             )
         self.is_append_only = metadata.configuration.get("delta.appendOnly", "").lower() == "true"
         if self.writing.replaces and self.is_append_only:
-            flag = (
-                spell("--replace-rows")
-                if self.writing.replace_rows
-                else spell("--replace-partitions")
-            )
-            raise OutputError(f"{self.folder} is append-only: omit {flag}")
+            flag = "--replace-rows" if self.writing.replace_rows else "--replace-partitions"
+            raise OutputError(f"{self.folder} is append-only: omit {spell(flag)}")
 
     def _schema(self, schema: pa.Schema) -> Any:
         if self._table is not None:
@@ -258,7 +263,7 @@ class DeltaTable:
         schema, is_whole = self._table.schema(), self.writing.replace_rows
         named = dict(self.writing.named_partition)
         removals, filters = (
-            ([], None) if is_whole else removal_arguments(self._table, removed, named)
+            ([], None) if is_whole else _removal_arguments(self._table, removed, named)
         )
         self._table.create_write_transaction(
             [*removals, *self._actions(folder, files, schema)],
@@ -317,3 +322,75 @@ def _address(name: str) -> tuple[object, str]:
         return (place.account, place.container), f"/{place.path}"
     uri = urlsplit(delta_options(name)["table_uri"])
     return (uri.scheme, uri.netloc, aws_settings(name).get(ENDPOINT)), unquote(uri.path) or "/"
+
+
+def _live_files(table: Any, folder: str) -> Iterator[LiveFile]:
+    """The files of the loaded version of a ``deltalake.DeltaTable`` in ``folder``."""
+    actions = pa.table(table.get_add_actions(flatten=True))
+    if not actions.num_rows:
+        return
+    schema, columns = arrow_schema(table.schema()), table.metadata().partition_columns
+    texts = [
+        actions[f"partition.{name}"].cast(schema.field(name).type).cast(pa.string()).to_pylist()
+        for name in columns
+    ]
+    vector_columns = [name for name in actions.column_names if name.startswith("deletion_vector.")]
+    rows: Any = actions.select(["path", "size_bytes", "num_records", *vector_columns]).to_pylist()
+    for row, *values in zip(rows, *texts, strict=True):
+        path = unquote(row["path"])
+        is_absolute = is_uri(path) or path.startswith(("file:", "/"))
+        name = plain_name(path) if is_absolute else below(folder, path)
+        stored_rows = row["num_records"]
+        if stored_rows is None:
+            stored_rows = read_metadata(name).num_rows
+        deleted_rows = row.get("deletion_vector.cardinality")
+        vector = tuple(row[key] for key in vector_columns)
+        keys = list(zip(columns, values, strict=True))
+        logged = {
+            column: delta_schema.partition_value(text, schema.field(column).type)
+            for column, text in keys
+        }
+        yield LiveFile(
+            name,
+            _partition_of(keys),
+            stored_rows - (deleted_rows or 0),
+            deletion_vector=None if deleted_rows is None else vector,
+            refusal="" if quote(path, safe=_UNESCAPED) == row["path"] else _RESPELLED,
+            entry=(path, row["size_bytes"], logged),
+        )
+
+
+def _partition_of(keys: Iterable[tuple[str, str | None]]) -> Partition:
+    """The partition with these folder values. An empty string is null in Delta."""
+    return frozenset((name, text or None) for name, text in keys)
+
+
+def _removal_arguments(
+    table: Any, files: Sequence[LiveFile], named_columns: Collection[str]
+) -> tuple[list[Any], Any]:
+    """Actions that remove whole partitions, or else a filter for the mode ``overwrite``.
+
+    An action cannot name a file's deletion vector, and the filter can only be a conjunction. If the
+    job names its partition, the ``named_columns`` alone select the files.
+    """
+    if all(file.deletion_vector is None for file in files):
+        now_ms = round(time.time() * 1000)
+        # Readers of the change data feed need the size and the partition values.
+        entries = (file.entry for file in files)
+        return [RemoveAction(path, True, now_ms, *details) for path, *details in entries], None
+    partitions = [dict(file.partition) for file in files]
+    columns = named_columns or partitions[0]
+    terms = [_term(name, partitions) for name in columns]
+    if len(table.file_uris(file_pruning_predicate=terms)) != len(files):
+        raise OutputError(
+            "deltalake cannot replace this combination of partitions while their files have "
+            "deletion vectors: replace one partition per run"
+        )
+    return [], terms
+
+
+def _term(name: Any, partitions: Iterable[dict[Any, Any]]) -> tuple[str, str, Any]:
+    """The condition that a column has one of its values in ``partitions``."""
+    values = {partition[name] for partition in partitions}
+    texts = [value or "" for value in values]  # the empty string selects null, but not in a list
+    return (name, "=", texts[0]) if len(texts) == 1 else (name, "in", texts)

@@ -20,8 +20,7 @@ from laminar.arrow.codec import size_of
 from laminar.arrow.row_sizes import bounded_spans, least_bytes, row_sizes, total_bytes
 from laminar.io.memory_budget import BATCH_ROWS_MAX, MIB, PAGE_BYTES, WRITE_BATCH_ROWS
 from laminar.io.nested import leaf_arrays, leaf_owners
-from laminar.io.read.parquet.page_headers import Page
-from laminar.io.read.parquet.page_scan import content_of, count_rows, scan_pages
+from laminar.io.read.parquet.pages import Page, content_of, count_rows, scan_pages
 
 VALUE_BYTES: Final = 8
 """The offset or the number, and the levels, of a decoded value."""

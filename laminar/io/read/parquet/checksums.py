@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 
 from laminar.io.read.file_facts import READ_ERRORS, damaged, unreadable
 from laminar.io.read.parquet.footer import MAGIC, chunk_ranges, chunk_start, groups_of
-from laminar.io.read.parquet.page_headers import read_page
+from laminar.io.read.parquet.pages import read_page
 
 FIRST_PAGE: Final = len(MAGIC)
 READ_BYTES: Final = 1 << 20

@@ -1,8 +1,10 @@
-"""Inspects a Parquet file: its schema, row groups and encodings."""
+"""Inspects a Parquet file: its schema, row groups, encodings, and the habits of its writer."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
@@ -13,15 +15,16 @@ from laminar.io.nested import storage
 from laminar.io.read.access.input_file import InputFile
 from laminar.io.read.file_facts import FileFacts, Piece, Unit, fixed_bytes, row_bytes_of
 from laminar.io.read.parquet.decoding import short_decimals
-from laminar.io.read.parquet.footer import chunks_of, groups_of, parsed, read_metadata, selectable
-from laminar.io.read.parquet.page_headers import HEADER_START_BYTES, peek_page
-from laminar.io.read.parquet.pages import pages_of
-from laminar.io.read.parquet.parquet_input import ParquetInput
-from laminar.io.read.parquet.writers import (
-    columns_with_wrong_bounds,
-    has_long_delta_blocks,
-    has_trusted_indexes,
+from laminar.io.read.parquet.footer import (
+    all_chunks,
+    chunks_of,
+    groups_of,
+    parsed,
+    read_metadata,
+    selectable,
 )
+from laminar.io.read.parquet.pages import HEADER_START_BYTES, pages_of, peek_page
+from laminar.io.read.parquet.parquet_input import ParquetInput
 from laminar.io.read.sources import Ranges, SourceFile
 from laminar.io.read.tables.scan import Scanner, scan_of, stored_names
 from laminar.io.read.where.bounds import holds_only, ranges_of_groups
@@ -43,6 +46,12 @@ PAGE_HEADER_BYTES_MAX: Final = 16 << 10
 
 INSPECTION_BUFFER_BYTES: Final = 1 << 20
 
+_ORDERS_TEXT_BY_SIGNED_BYTES: Final = re.compile(
+    r"parquet-mr version 1\.\d\b|parquet-cpp version 1\.[012]\b"
+)
+_WRITES_SHORT_DELTA_BLOCKS: Final = ("parquet-cpp", "parquet-mr", "parquet-rs")
+_WRITES_TESTED_INDEXES: Final = ("parquet-cpp", "parquet-mr", "DuckDB", "Polars", "delta-rs")
+
 
 def inspect_parquet(
     source: SourceFile,
@@ -60,7 +69,7 @@ def inspect_parquet(
         metadata, schema = file.metadata, file.schema_arrow
         scan = scan_of(source, schema)
         stored = stored_names(scan, schema)
-        wrong_bounds = frozenset(columns_with_wrong_bounds(metadata))
+        wrong_bounds = frozenset(_columns_with_wrong_bounds(metadata))
         all_groups = list(groups_of(metadata))
         ranges = _ranges(all_groups, stored, compared, wrong_bounds)
         scanner = Scanner(scan, metadata) if scan else None
@@ -87,8 +96,8 @@ def inspect_parquet(
             row_groups=metadata.num_row_groups,
             stored_schema=schema if file.is_standard else None,
             wrong_bounds=wrong_bounds,
-            has_trusted_indexes=has_trusted_indexes(metadata) and not wrong_bounds,
-            has_long_delta_blocks=has_long_delta_blocks(metadata),
+            has_trusted_indexes=_has_trusted_indexes(metadata) and not wrong_bounds,
+            has_long_delta_blocks=_has_long_delta_blocks(metadata),
         )
 
 
@@ -238,3 +247,36 @@ def _is_all_indices(chunk: Any) -> bool:
     dictionary_bytes = chunk.data_page_offset - chunk.dictionary_page_offset
     indices_bytes = chunk.total_compressed_size - dictionary_bytes
     return bool(indices_bytes <= INDEX_BYTES_MAX * chunk.num_values + PAGE_HEADER_BYTES_MAX)
+
+
+def _columns_with_wrong_bounds(metadata: Any) -> set[str]:
+    """Return the columns whose minimum and maximum follow another order than their values."""
+    writer = metadata.created_by or ""
+    if writer.startswith("fastparquet"):  # it uses the order of a pandas column's categories
+        # pyarrow hides some of those bounds, so a column counts even if it seems to have none.
+        return {chunk.path_in_schema for chunk in all_chunks(metadata) if _has_dictionary(chunk)}
+    if _ORDERS_TEXT_BY_SIGNED_BYTES.match(writer):
+        columns = map(metadata.schema.column, range(metadata.num_columns))
+        return {column.path for column in columns if column.physical_type.endswith("BYTE_ARRAY")}
+    return set()
+
+
+def _has_trusted_indexes(metadata: Any) -> bool:
+    """Whether the tests show that the page indexes and Bloom filters of the writer are right."""
+    writer: str = metadata.created_by or ""
+    return writer.startswith(_WRITES_TESTED_INDEXES)
+
+
+def _has_long_delta_blocks(metadata: Any) -> bool:
+    """Whether a file may have delta blocks like DuckDB's, within which DataFusion cannot skip."""
+    writer = metadata.created_by or ""
+    if writer.startswith(_WRITES_SHORT_DELTA_BLOCKS):
+        return False
+    if writer.startswith("DuckDB") and metadata.format_version != "1.0":
+        return True  # the answer is also used for similar files, which may have other encodings
+    encodings = chain.from_iterable(chunk.encodings for chunk in all_chunks(metadata))
+    return any(encoding.startswith("DELTA") for encoding in encodings)
+
+
+def _has_dictionary(chunk: Any) -> bool:
+    return any(encoding.endswith("DICTIONARY") for encoding in chunk.encodings)

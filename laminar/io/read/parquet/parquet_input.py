@@ -19,7 +19,7 @@ from laminar.io.nested import is_text, leaf_arrays, leaf_count, leaves, walk
 from laminar.io.read.parquet.batch_sizes import BatchSizes, sized_batches
 from laminar.io.read.parquet.decoding import direct_schema, short_decimals, with_stored_schema
 from laminar.io.read.parquet.footer import chunks_of, groups_of
-from laminar.io.read.parquet.page_headers import peek_page
+from laminar.io.read.parquet.pages import peek_page
 from laminar.io.schema import STORED_SCHEMA_KEY, unpack_schema
 from laminar.support.option_names import spell_select
 

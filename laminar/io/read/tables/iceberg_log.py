@@ -3,21 +3,26 @@
 A version is the table's id, and a snapshot's id, sequence number, row count and number of added
 files; release 0.4 stored no such number. Once the snapshot has expired, the last three tell whether
 a later one descends from it, and whether the rows that were read are unchanged.
+
+An overwrite may be stored as a snapshot that deletes, followed by one that appends. No snapshot
+names its transaction, but each commit writes one metadata file. So a transaction ends at a snapshot
+that some metadata file has as the head of a branch.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
 from pyiceberg.manifest import ManifestEntryStatus
+from pyiceberg.serializers import FromInputFile
 
 from laminar.io.naming import natural_key
 from laminar.io.read.sources import SourceFile, canonical_name, plain_name, with_access_of
 from laminar.io.read.tables.iceberg import IcebergVersion, entries_of, is_data
-from laminar.io.read.tables.iceberg_transactions import judged_by_transaction
 from laminar.io.read.tables.versions import Commit, HistoryError, Version
 
 _REMOVALS = ("deleted-data-files", "added-delete-files")
@@ -73,7 +78,7 @@ class IcebergLog:
                 added = self._surviving(after, snapshot)[1]
                 commits.append(Commit(version, order, partial(self._files, added)))
             after = version
-        return judged_by_transaction(self._table, snapshots, commits)
+        return _judged_by_transaction(self._table, snapshots, commits)
 
     def last_adding(self, names: Collection[str]) -> Version:
         """See ``TableLog``."""
@@ -218,3 +223,71 @@ def _order(snapshot: Any) -> tuple[int, ...]:
 
 def _entry_order(entry: Any) -> tuple[Any, ...]:
     return entry.sequence_number or 0, natural_key(entry.data_file.file_path)
+
+
+def _judged_by_transaction(
+    table: Any, snapshots: Sequence[Any], commits: Sequence[Commit]
+) -> list[Commit]:
+    """``commits``, one for each snapshot, in which a change covers its whole transaction."""
+    judged, ends = list(commits), _TransactionEnds(table)
+    for number, commit in enumerate(commits):
+        if not commit.change:
+            continue
+        for step in (1, -1):
+            other = number + step
+            while 0 <= other < len(judged) and not judged[other].change:
+                is_separate = ends.at(snapshots[min(other, other - step)])
+                name = f"snapshot {snapshots[other].snapshot_id}"
+                if is_separate is None and step == 1:
+                    judged[other] = judged[other]._replace(doubt=_doubt(name, commit.change))
+                if is_separate is not False:
+                    break
+                change = f"{name} of the transaction of {commit.change}"
+                judged[other] = judged[other]._replace(change=change)
+                other += step
+    return judged
+
+
+def _doubt(appending: str, change: str) -> str:
+    return (
+        f"{appending} may have been committed together with {change} (the metadata files that "
+        "would tell are gone: raise the table's write.metadata.previous-versions-max)"
+    )
+
+
+class _TransactionEnds:
+    """Reads the table's metadata files from the newest back, as far as needed."""
+
+    def __init__(self, table: Any) -> None:
+        self._versions = _metadata_versions(table)
+        self._commit_times = {entry.timestamp_ms for entry in table.metadata.metadata_log}
+        self._snapshot_times = Counter(snapshot.timestamp_ms for snapshot in table.snapshots())
+        self._heads: set[int] = set()
+        self._undecided = {snapshot.snapshot_id for snapshot in table.snapshots()}
+        """The snapshots that every file read so far has."""
+
+    def at(self, snapshot: Any) -> bool | None:
+        """Whether a transaction ended with ``snapshot``; None if that is no longer known."""
+        time_ms = snapshot.timestamp_ms
+        if time_ms in self._commit_times and self._snapshot_times[time_ms] == 1:
+            return True  # most writers give a metadata file the time of its last snapshot
+        while snapshot.snapshot_id not in self._heads:
+            if snapshot.snapshot_id not in self._undecided:
+                return False
+            if (metadata := next(self._versions, None)) is None:
+                return None
+            self._heads.update(ref.snapshot_id for ref in metadata.refs.values())
+            self._undecided &= {known.snapshot_id for known in metadata.snapshots}
+        return True
+
+
+def _metadata_versions(table: Any) -> Iterator[Any]:
+    metadata = table.metadata
+    yield metadata
+    while metadata.metadata_log:
+        previous = table.io.new_input(metadata.metadata_log[-1].metadata_file)
+        try:
+            metadata = FromInputFile.table_metadata(previous)
+        except FileNotFoundError:
+            return
+        yield metadata
