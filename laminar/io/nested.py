@@ -179,6 +179,23 @@ def leaf_arrays(arrays: Iterable[Any]) -> Iterator[Any]:
             yield array
 
 
+def walk_arrays(
+    rows: pa.Table | pa.RecordBatch, enters: Callable[[FieldPath, Field], bool] | None = None
+) -> Iterator[tuple[FieldPath, Field, Any]]:
+    """Like :func:`walk`, with the values in each chunk. ``enters`` chooses the fields to open."""
+
+    def visit(path: FieldPath, field: Field, array: Any) -> Iterator[tuple[FieldPath, Field, Any]]:
+        yield path, field, array
+        if enters is None or enters(path, field):
+            fields = children(field.type).items()
+            for (name, child), values in zip(fields, logical_children(array), strict=False):
+                yield from visit((*path, name), child, values)
+
+    for field, column in zip(rows.schema, rows.columns, strict=True):
+        for chunk in column.chunks if isinstance(column, pa.ChunkedArray) else [column]:
+            yield from visit((field.name,), field, chunk)
+
+
 def map_child_arrays(array: Any, kind: Any, change: Callable[[Any, Field], Any]) -> Any:
     """An array of ``kind``, a type of the same layout, with ``change(child, its new field)``.
 

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.io.nested import Field, is_bytes, storage
+from laminar.partition.gather import gather
 
 
 class FieldError(ValueError):
@@ -41,21 +42,13 @@ def interleave(parts: Sequence[Any], part_of_row: Any) -> Any:
     """Merge arrays of one type: each row takes the next value of the part that it names."""
     positions = np.empty(len(part_of_row), np.int64)
     positions[np.argsort(part_of_row, kind="stable")] = np.arange(len(part_of_row))
-    return _take(parts, positions)
+    return gather(pa.concat_arrays(parts), positions)
 
 
 def with_nulls(present: Any, valid: Any) -> Any:
     """The values of ``present`` where ``valid`` is true, and nulls elsewhere."""
     positions = np.where(valid, np.cumsum(valid) - 1, len(present))
-    return _take([present, _placeholder(present.type, null=True)], positions)
-
-
-def _take(parts: Sequence[Any], positions: Any) -> Any:
-    whole = pa.concat_arrays(parts)
-    try:
-        return whole.take(positions)
-    except pa.ArrowNotImplementedError:  # older versions of Arrow have no kernel for views
-        return pa.concat_arrays([whole[:0], *(whole[at : at + 1] for at in positions)])
+    return gather(pa.concat_arrays([present, _placeholder(present.type, null=True)]), positions)
 
 
 def _placeholder(kind: Any, *, null: bool) -> Any:
@@ -147,7 +140,7 @@ def unwrap(array: Any) -> Any:
 def split_nulls(array: Any) -> tuple[Any, Any]:
     """The inverse of :func:`with_nulls`."""
     valid = array.is_valid().to_numpy(zero_copy_only=False)
-    return _take([array], np.flatnonzero(valid)), valid
+    return gather(array, np.flatnonzero(valid)), valid
 
 
 def flatten(array: Any) -> tuple[Any, Any]:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 
 from laminar.arrow.fixed_schema import POLARS_ENUM
 from laminar.errors import InputError
-from laminar.io.nested import Field, FieldPath, children, logical_children, map_fields, tag, walk
+from laminar.io.nested import Field, FieldPath, map_fields, tag, walk, walk_arrays
 from laminar.support.option_names import spell_select
 
 REPEATED_BYTES_MAX: Final = 64 << 10
@@ -69,7 +69,7 @@ def collect(batches: Iterable[pa.RecordBatch]) -> Categories:
     found: dict[FieldPath, Any] = {}
 
     for batch in batches:
-        for path, field, array in _dictionary_arrays(batch):
+        for path, field, array in walk_arrays(batch):
             if is_open(field):
                 dictionaries = [found.get(path, array.dictionary), array.dictionary]
                 found[path] = _union(dictionaries, field.type)
@@ -86,7 +86,8 @@ def plain_schema(
     plain = {
         path
         for batch in samples
-        for path, _, array in _dictionary_arrays(batch)
+        for path, _, array in walk_arrays(batch)
+        if isinstance(array, pa.DictionaryArray)
         if array.dictionary.get_total_buffer_size() > REPEATED_BYTES_MAX
     }
     stored = dict(walk(existing or ()))
@@ -106,18 +107,6 @@ def is_unordered(field: Field) -> bool:
     """Whether a leaf has categories that are not a part of its type."""
     is_ordered = getattr(field.type, "ordered", True)
     return not is_ordered and tag(field, POLARS_ENUM) is None
-
-
-def _dictionary_arrays(batch: pa.RecordBatch) -> Iterator[tuple[FieldPath, Field, Any]]:
-    def visit(path: FieldPath, field: Field, array: Any) -> Iterator[tuple[FieldPath, Field, Any]]:
-        if pa.types.is_dictionary(field.type):
-            yield path, field, array
-        fields = children(field.type).items()
-        for (name, child), values in zip(fields, logical_children(array), strict=False):
-            yield from visit((*path, name), child, values)
-
-    for field, column in zip(batch.schema, batch.columns, strict=True):
-        yield from visit((field.name,), field, column)
 
 
 def common_type(

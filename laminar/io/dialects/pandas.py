@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.nested import Field, is_text
+from laminar.partition.gather import array_of
 
 KEY: Final = b"pandas"
 
@@ -39,10 +40,8 @@ class RangeIndex(NamedTuple):
         """``batches``, which start at ``row`` of the frame, with the index column."""
         for batch in batches:
             part = self.values[row : row + batch.num_rows]
-            values: Any = part.start + part.step * np.arange(len(part), dtype=np.int64)
-            buffers: Any = [None, pa.py_buffer(values)]  # pa.array() would import pandas
-            column: Any = pa.Array.from_buffers(pa.int64(), len(part), buffers)
-            yield batch.append_column(self.column, column)
+            values = part.start + part.step * np.arange(len(part), dtype=np.int64)
+            yield batch.append_column(self.column, array_of(values))
             row += batch.num_rows
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
@@ -174,25 +174,28 @@ def _mapped_row_bytes(path: str) -> float:
     """The mean row of the first batch of an uncompressed Arrow file; reads only its metadata."""
     with open(path, "rb") as opened:
         file = pa.BufferReader(MappedFile(opened).buffer)
-    if is_arrow_stream(file):
-        first = next(iter(pa.ipc.open_stream(file)), None)
-    else:
-        reader = pa.ipc.open_file(file)
-        first = reader.get_batch(0) if reader.num_record_batches else None
+    first = next(arrow_batches(file), None)
     return first.get_total_buffer_size() / len(first) if first else 0.0
+
+
+def arrow_batches(
+    file: pa.NativeFile, pieces: Iterable[int] | None = None, options: Any = None
+) -> Iterator[pa.RecordBatch]:
+    """The batches ``pieces`` of an Arrow file, by default all. A stream is a single piece."""
+    file.seek(0)
+    magic = file.read(len(ARROW_FILE_MAGIC))
+    file.seek(0)
+    if magic != ARROW_FILE_MAGIC:
+        yield from pa.ipc.open_stream(file, options=options)
+        return
+    reader = pa.ipc.open_file(file, options=options)
+    yield from map(reader.get_batch, range(reader.num_record_batches) if pieces is None else pieces)
 
 
 def arrow_columns(file: pa.NativeFile, positions: list[int]) -> Iterator[pa.RecordBatch]:
     """Some columns of all batches of an Arrow file or stream."""
-    file.seek(0)
     options = pa.ipc.IpcReadOptions(included_fields=positions, use_threads=False)
-    batches: Iterable[pa.RecordBatch]
-    if is_arrow_stream(file):
-        batches = pa.ipc.open_stream(file, options=options)
-    else:
-        reader = pa.ipc.open_file(file, options=options)
-        batches = map(reader.get_batch, range(reader.num_record_batches))
-    for batch in batches:
+    for batch in arrow_batches(file, options=options):
         batch.validate(full=True)
         yield batch
 
@@ -212,10 +215,3 @@ def _largest_batch(source: SourceFile, start: int, remote_bytes: int) -> Unit:
     except ProtocolError:  # not in the fabric's format; the reader will report real corruption
         size = 0
     return Unit("a compressed record batch", size)
-
-
-def is_arrow_stream(file: pa.NativeFile) -> bool:
-    """Whether an opened Arrow file is the streaming format; leaves the position at the start."""
-    magic = file.read(len(ARROW_FILE_MAGIC))
-    file.seek(0)
-    return bool(magic != ARROW_FILE_MAGIC)

@@ -24,7 +24,7 @@ from laminar.io.nested import is_text, leaf_count
 from laminar.io.read.access.input_file import InputFile, check_unchanged, confirm_reads, whole_file
 from laminar.io.read.access.read_ahead import ReadAhead
 from laminar.io.read.file_facts import READ_ERRORS, unreadable
-from laminar.io.read.footers import arrow_columns, is_arrow_stream
+from laminar.io.read.footers import arrow_batches, arrow_columns
 from laminar.io.read.parquet.decoding import with_sorted_dictionaries
 from laminar.io.read.parquet.row_groups import RowGroupReader, simple_rows
 from laminar.io.read.plan import FORMATS, Split
@@ -246,13 +246,13 @@ class Reader:
         local = local_path(split.source)
         if local is None:
             with _opened(split, ahead).open() as file:
-                for batch in _arrow_batches(file, split.pieces):
+                for batch in arrow_batches(file, split.pieces):
                     batch.validate(full=True)
                     yield from bounded_slices(batch, self._budget.batch_bytes)
             return
         with open(local, "rb") as opened:
             mapped = MappedFile(opened)
-        for batch in _arrow_batches(pa.BufferReader(mapped.buffer), split.pieces):
+        for batch in arrow_batches(pa.BufferReader(mapped.buffer), split.pieces):
             yield from mapped.windows(batch, self._budget.batch_bytes)
 
     def _text_file(self, split: Split, opened: InputFile) -> TextFile:
@@ -376,13 +376,3 @@ def _exact_types(schema: pa.Schema, split: Split) -> dict[str, pa.DataType]:
 
 def _renamed(renames: Mapping[str, str], batch: pa.RecordBatch) -> pa.RecordBatch:
     return pa.record_batch(renamed_batch(batch, renames), metadata=batch.schema.metadata)
-
-
-def _arrow_batches(file: pa.NativeFile, pieces: Sequence[int]) -> Iterator[pa.RecordBatch]:
-    if is_arrow_stream(file):
-        with pa.ipc.open_stream(file) as stream:
-            yield from stream
-        return
-    with pa.ipc.open_file(file) as reader:
-        for index in pieces:
-            yield reader.get_batch(index)

@@ -83,12 +83,9 @@ def _nested_renames(
     if field.children and pa.types.is_struct(kind):
         yield from _renames(file, kind, field.children, prefix)
     elif field.children:
-        for index, (item, child) in enumerate(zip(_items(kind), field.children, strict=True)):
+        items = children(kind).values()
+        for index, (item, child) in enumerate(zip(items, field.children, strict=True)):
             yield from _nested_renames(file, item.type, child, f"{prefix}{index}{_SEPARATOR}")
-
-
-def _items(kind: Any) -> list[Any]:
-    return [kind.key_field, kind.item_field] if pa.types.is_map(kind) else [kind.value_field]
 
 
 def respellings(

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from laminar.io.conversion.exact import FLOAT_INTEGER_MAX, double_keeps, significant_digits
-from laminar.io.nested import FieldPath, children, logical_children, walk
+from laminar.io.nested import FieldPath, walk, walk_arrays
 from laminar.io.read.text.json_parser import Number, values_in
 
 DECIMAL_DIGITS: Final = 38
@@ -177,17 +177,9 @@ def _digits(number: str) -> Digits:
 def _arrays(table: pa.Table, paths: Collection[FieldPath]) -> Iterator[tuple[FieldPath, Any]]:
     """The values of some fields. Others are not touched: Arrow's lists of nulls are corrupt."""
     parents = {path[:end] for path in paths for end in range(1, len(path))}
-
-    def visit(path: FieldPath, array: Any) -> Iterator[tuple[FieldPath, Any]]:
+    for path, _, array in walk_arrays(table, lambda path, _: path in parents):
         if path in paths:
             yield path, array
-        elif path in parents:
-            for name, child in zip(children(array.type), logical_children(array), strict=True):
-                yield from visit((*path, name), child)
-
-    for name, column in zip(table.column_names, table.columns, strict=True):
-        for chunk in column.chunks:
-            yield from visit((name,), chunk)
 
 
 def _is_large(array: Any) -> bool:

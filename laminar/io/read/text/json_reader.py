@@ -21,7 +21,7 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ColumnTypeError, InputError
-from laminar.io.nested import FieldPath, paths_of
+from laminar.io.nested import Field, FieldPath, map_fields, paths_of
 from laminar.io.read.text import json_fields, json_numbers, json_parser, json_types
 from laminar.io.read.text.json_blocks import TOO_DEEP, Block, blocks_of, is_too_deep, lines_before
 from laminar.io.read.text.json_fields import CELLS_MAX, SPARSE_FIELDS_ACCEPTED, TooManyFieldsError
@@ -193,8 +193,8 @@ class JsonReader:
                 return
             self._check_fields(text, ())
         table = json_parser.parse(text, given, "infer")
-        found = pa.struct(without(table.schema, given.names if given else ()))
-        self._extend(pa.schema(replace_types(found, pa.types.is_timestamp, pa.string())), text)
+        found = without(table.schema, given.names if given else ())
+        self._extend(map_fields(found, _as_text), text)
         yield text, table
 
     def _known(self, text: bytes) -> pa.Table | None:
@@ -347,14 +347,6 @@ def _empty_as_null(value: Any, kind: Any) -> Any:
     return None if value == {} and pa.types.is_null(kind) else value
 
 
-def replace_types(kind: Any, matches: Callable[[Any], bool], other: pa.DataType) -> Any:
-    """``kind`` with ``other`` in place of each matching type, at any depth."""
-    if matches(kind):
-        return other
-    if pa.types.is_list(kind):
-        return pa.list_(replace_types(kind.value_type, matches, other))
-    if pa.types.is_struct(kind):
-        return pa.struct(
-            [field.with_type(replace_types(field.type, matches, other)) for field in kind]
-        )
-    return kind
+def _as_text(_: FieldPath, field: Field) -> Field:
+    """Arrow infers timestamps from strings."""
+    return field.with_type(pa.string()) if pa.types.is_timestamp(field.type) else field

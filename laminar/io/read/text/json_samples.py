@@ -6,23 +6,20 @@ Bad rows are counted as for CSV: see :mod:`.csv_samples`.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Final
 
 import pyarrow as pa
 
 from laminar.errors import InputError
 from laminar.io.conversion import exact
-from laminar.io.nested import FieldPath, is_text, leaves
+from laminar.io.nested import Field, FieldPath, is_text, leaves, map_fields
 from laminar.io.read.file_facts import FileFacts, Piece, byte_pieces, row_bytes_of
 from laminar.io.read.sources import SourceFile
 from laminar.io.read.text import json_blocks
 from laminar.io.read.text.csv_types import type_named
 from laminar.io.read.text.json_fields import SPARSE_NOTE
-from laminar.io.read.text.json_reader import JsonReader, replace_types
+from laminar.io.read.text.json_reader import JsonReader
 from laminar.io.read.text.json_types import nested_kinds
 from laminar.io.read.text.records import EmptyFileError, TextFile
-
-_EMPTY_OBJECT: Final = pa.struct([])
 
 
 def inspect_json(
@@ -61,13 +58,11 @@ def inspect_json(
     found = pa.schema(
         column.with_type(given.get(column.name, column.type)) for column in reader.schema
     )
-    schema = found
-    if not schema.names and wanted is None:
+    if not found.names and wanted is None:
         raise InputError(
             f"{source.name}: its JSON objects have no fields: remove it from the input"
         )
-    if schema.names and not file.rules.legacy:  # Parquet cannot store a struct without fields
-        schema = pa.schema(replace_types(pa.struct(schema), _EMPTY_OBJECT.equals, pa.null()))
+    schema = found if file.rules.legacy else map_fields(found, _storable)
     notes = tuple(
         f"column {field.name!r}: objects that are empty in all rows become null"
         for field, before in zip(schema, found, strict=True)
@@ -89,3 +84,8 @@ def inspect_json(
         exact=tuple(name for name in schema.names if name in given),
         votes=reader.votes,
     )
+
+
+def _storable(_: FieldPath, field: Field) -> Field:
+    """Parquet cannot store a struct without fields."""
+    return field.with_type(pa.null()) if field.type == pa.struct([]) else field

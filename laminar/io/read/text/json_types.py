@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
@@ -19,9 +19,9 @@ from laminar.io.nested import (
     decoded_type,
     is_list,
     is_text,
-    logical_children,
     map_fields,
     walk,
+    walk_arrays,
 )
 from laminar.io.read.text.json_parser import Number, values_in
 
@@ -74,18 +74,14 @@ def coerced(value: Any, kind: pa.DataType) -> Any:
 def votes_in(table: pa.Table) -> Votes:
     """Count the kinds of JSON value that each field has in parsed rows."""
 
-    def visit(path: FieldPath, array: Any) -> Iterator[tuple[tuple[FieldPath, str], int]]:
-        if kind := _kind_of(array.type):
-            yield (path, kind), len(array) - array.null_count
-        # Arrow's lists of nulls are corrupt, and must not be touched.
-        if any(_kind_of(field.type) for field in children(array.type).values()):
-            for name, child in zip(children(array.type), logical_children(array), strict=True):
-                yield from visit((*path, name), child)
+    def has_values(_: FieldPath, field: Field) -> bool:
+        """Arrow's lists of nulls are corrupt, and must not be touched."""
+        return any(_kind_of(child.type) for child in children(field.type).values())
 
     votes: Votes = Counter()
-    for name, column in zip(table.column_names, table.columns, strict=True):
-        for chunk in column.chunks:
-            votes.update(dict(visit((name,), chunk)))
+    for path, field, array in walk_arrays(table, has_values):
+        if kind := _kind_of(field.type):
+            votes[path, kind] += len(array) - array.null_count
     return votes
 
 
