@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.storage.cloud.azure_account import AZURE_SCHEMES
 from laminar.support.paths import is_uri
 from laminar.support.redaction import without_secrets
 

@@ -10,8 +10,6 @@ from typing import Final
 from laminar.io.output_options import OutputFormat
 from laminar.partition.hash_names import HashName
 
-EXTENSION: Final[dict[str, str]] = {"parquet": "parquet", "arrow": "arrow"}
-
 UNFINISHED: Final = "part-unfinished"
 """Stem of the marker file that exists while an output is being published. It is neither Parquet nor
 Arrow, so readers of ``*.parquet`` or ``part-*`` fail instead of reading partial data."""
@@ -66,7 +64,7 @@ def part_name(
     Other hashes add a suffix. Spark reads the bucket from the digits after the underscore.
     """
     suffix = {"laminar": "", "spark": f"_{partition:05d}.c000", "iceberg": ".iceberg"}[hash_name]
-    return f"part-{partition:05d}-{run_id}{suffix}.{EXTENSION[output_format]}"
+    return f"part-{partition:05d}-{run_id}{suffix}.{output_format}"
 
 
 def with_writer_id(name: str, writer_id: str) -> str:

@@ -16,7 +16,7 @@ from laminar.errors import InputError
 from laminar.io.hive import Keys, keys_of
 from laminar.io.naming import BLOCK, STAGED
 from laminar.io.read.plan import Rules, SourceFormat
-from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.storage.cloud.azure_account import AZURE_SCHEMES
 from laminar.storage.cloud.clients import ALIASES, arrow_filesystem
 from laminar.storage.cloud.failures import by_words, with_remedy
 from laminar.storage.cloud.retries import with_retries

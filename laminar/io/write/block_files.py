@@ -16,7 +16,7 @@ import pyarrow.fs as pafs
 
 from laminar.arrow.row_sizes import bounded_slices
 from laminar.errors import ConfigError, OutputError
-from laminar.io.location import below, display_name, location
+from laminar.io.location import below, display_name, shown_name
 from laminar.io.naming import BLOCK
 from laminar.io.read.sources import on_filesystem, reason
 from laminar.io.schema import conform, physical_schema
@@ -57,7 +57,7 @@ def block_folder(parent: str, purpose: str = "input") -> Iterator[str]:
             with suppress(FileNotFoundError):  # an attempt has succeeded without a response
                 on_filesystem(folder, lambda files, path: files.delete_dir(path))
         except OSError as error:  # must not replace the job's result
-            log.warning("cannot delete %s: %s", display_name(location(folder)), reason(error))
+            log.warning("cannot delete %s: %s", shown_name(folder), reason(error))
 
     try:
         yield folder
@@ -115,6 +115,6 @@ def _writing(folder: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise OutputError(
-            f"{platform.node()} cannot stage the input in {display_name(location(folder))}: "
+            f"{platform.node()} cannot stage the input in {shown_name(folder)}: "
             f"{reason(error)}; {REMEDY}"
         ) from error

@@ -22,7 +22,9 @@ from laminar.io.output_options import ICEBERG, Derived
 from laminar.partition.buckets import iceberg_buckets
 from laminar.partition.hashing import raw_values
 
-_UNITS: Final = {"year": "Y", "month": "M", "day": "D", "hour": "h"}
+TIME_UNITS: Final = {"hour": "h", "day": "D", "month": "M", "year": "Y"}
+"""NumPy's unit for each time transform, finest first."""
+
 _TRANSFORM: Final = re.compile(r"identity|year|month|day|hour|(bucket|truncate)\[\d+\]")
 
 
@@ -42,7 +44,7 @@ def evaluate(function: str, array: Any) -> Any:
     """
     transform, _, inner = function.removeprefix(ICEBERG).partition(":")
     name, _, width = transform.removesuffix("]").partition("[")
-    is_number = name == "bucket" or name in _UNITS
+    is_number = name == "bucket" or name in TIME_UNITS
     if not len(array):  # planning asks for the type before the source has that of the table
         return pa.nulls(0, pa.int32() if is_number else pa.string())
     for step in json.loads(inner or "[]"):
@@ -50,7 +52,9 @@ def evaluate(function: str, array: Any) -> Any:
     if isinstance(array, pa.ExtensionArray):
         array = array.storage
     if is_number:
-        numbers = iceberg_buckets(array, int(width)) if width else _ordinals(array, _UNITS[name])
+        numbers = (
+            iceberg_buckets(array, int(width)) if width else _ordinals(array, TIME_UNITS[name])
+        )
         return _with_nulls(numbers, array).cast(pa.int32())
     encoded = (_truncated(array, int(width)) if width else array).dictionary_encode()
     return _texts(encoded.dictionary).take(encoded.indices)

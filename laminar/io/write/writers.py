@@ -11,7 +11,7 @@ from functools import cached_property
 from itertools import takewhile
 from pathlib import Path
 from threading import Lock
-from typing import Any, Final, Protocol
+from typing import Any, Final, TypeAlias
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -125,24 +125,11 @@ class Encoding:
         )
 
 
-class PartitionFile(Protocol):
-    """One output file. Not thread-safe, but may be used from one thread after another.
+PartitionFile: TypeAlias = "ParquetFile | ArrowFile"
+"""One output file. Not thread-safe, but may be used from one thread after another.
 
-    All methods raise :class:`~laminar.errors.OutputError`.
-    """
-
-    @property
-    def size_bytes(self) -> int:
-        """The number of bytes written so far."""
-
-    def write(self, rows: pa.Table, *, last: bool = False) -> None:
-        """Append rows in the physical schema; ``last`` means that no more follow."""
-
-    def prefetch(self) -> None:
-        """Start to load the spilled rows that :meth:`close` needs. Thread-safe."""
-
-    def close(self) -> int:
-        """Finish the file, make it durable, and return its size in bytes."""
+It takes rows in the physical schema. All methods raise :class:`~laminar.errors.OutputError`.
+"""
 
 
 def open_partition(
@@ -191,7 +178,7 @@ class ParquetFile:
         self._retained_bytes = 0
 
     def write(self, rows: pa.Table, *, last: bool = False) -> None:
-        """Append ``rows``."""
+        """Append ``rows``; ``last`` means that no more follow."""
         with write_errors(self._file):
             if self._spill is None and (last or self._is_admitted(rows)):
                 self._append(rows)
@@ -237,12 +224,12 @@ class ParquetFile:
             self._append(pa.concat_tables(held))
 
     def prefetch(self) -> None:
-        """See :meth:`PartitionFile.prefetch`."""
+        """Start to load the spilled rows that :meth:`close` needs. Thread-safe."""
         if self._spill is not None:
             self._spill.prefetch()
 
     def close(self) -> int:
-        """Write the spilled rows and the footer, and finish the file."""
+        """Write the spilled rows and the footer, and finish the file; returns its size in bytes."""
         with write_errors(self._file):
             if self._spill is not None:
                 self._append_spilled(self._spill)
@@ -336,7 +323,7 @@ class ArrowFile:
         """Nothing is spilled."""
 
     def close(self) -> int:
-        """Write the footer and finish the file."""
+        """Write the footer and finish the file; returns its size in bytes."""
         with write_errors(self._file):
             (self._writer or self._open()).close()
             self._sink.close()

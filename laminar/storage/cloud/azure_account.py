@@ -12,7 +12,7 @@ from laminar.errors import ConfigError
 from laminar.storage.cloud.environment import is_installed
 from laminar.support.redaction import with_escaped_password
 
-SCHEMES: Final = ("az", "abfs", "abfss")
+AZURE_SCHEMES: Final = ("az", "abfs", "abfss")
 DOMAIN: Final = ".core.windows.net"
 
 _EMULATOR: Final = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from laminar.errors import ConfigError
-from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
+from laminar.storage.cloud.azure_account import AZURE_SCHEMES
 from laminar.storage.cloud.bucket import Bucket
 from laminar.support.extras import missing_extra
 from laminar.support.redaction import with_escaped_password

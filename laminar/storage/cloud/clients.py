@@ -22,8 +22,8 @@ from laminar.storage.cloud.aws_settings import (
     aws_settings,
     uses_temporary_credentials,
 )
-from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import (
+    AZURE_SCHEMES,
     arrow_options,
     azure_place,
     azure_settings,

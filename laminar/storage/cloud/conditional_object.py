@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from laminar.storage.cloud.obstore_clients import noting_certificate
@@ -15,14 +16,15 @@ class Version(NamedTuple):
     tag: str
 
 
+@dataclass(repr=False)
 class ConditionalObject:
-    """A key in a bucket. Each method makes one attempt, and raises ``OSError``.
+    """A key in a bucket. Each method makes one attempt, and raises ``OSError``."""
 
-    ``store`` returns the client, with current credentials.
-    """
-
-    def __init__(self, endpoint: str, bucket: str, key: str, store: Callable[[], Any]) -> None:
-        self.endpoint, self.bucket, self.key, self._store = endpoint, bucket, key, store
+    endpoint: str
+    bucket: str
+    key: str
+    store: Callable[[], Any]
+    """Returns the client, with current credentials."""
 
     def version(self) -> Version:
         """The current version. Its tag is the one that Arrow reports, because tags are stored."""
@@ -68,7 +70,7 @@ class ConditionalObject:
 
         with noting_certificate(self.endpoint):
             try:
-                return request(self._store(), self.key)
+                return request(self.store(), self.key)
             except (exceptions.BaseError, ValueError) as error:
                 raise OSError(str(error)) from error
 

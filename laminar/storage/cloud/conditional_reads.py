@@ -98,7 +98,7 @@ def _on_google(uri: str) -> ConditionalObject | None:
         provider()
         return client(f"gs://{bucket}", {"base_url": endpoint}, client_options(endpoint), provider)
 
-    return GcsObject(root, endpoint, bucket, key, store)
+    return GcsObject(endpoint, bucket, key, store, is_anonymous(root))
 
 
 def _on_s3(uri: str) -> ConditionalObject | None:

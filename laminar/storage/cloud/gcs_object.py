@@ -10,7 +10,8 @@ from __future__ import annotations
 import errno
 import json
 from base64 import b64decode
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -18,20 +19,16 @@ from urllib.parse import quote, urlencode
 from laminar.errors import InputError
 from laminar.storage.cloud.conditional_object import ConditionalObject, Version, version_of
 from laminar.storage.cloud.failures import by_words
-from laminar.storage.cloud.gcs_settings import is_anonymous
 from laminar.storage.cloud.obstore_clients import noting_certificate
 from laminar.storage.cloud.tokens import google_headers
 from laminar.support.varint import encode_varint
 
 
+@dataclass(repr=False)
 class GcsObject(ConditionalObject):
-    """See :class:`.ConditionalObject`. ``root`` is the URI of the bucket, with its options."""
+    """See :class:`.ConditionalObject`."""
 
-    def __init__(
-        self, root: str, endpoint: str, bucket: str, key: str, store: Callable[[], Any]
-    ) -> None:
-        super().__init__(endpoint, bucket, key, store)
-        self._root = root
+    is_anonymous: bool
 
     def version(self) -> Version:
         """See :meth:`.ConditionalObject.version`."""
@@ -97,7 +94,7 @@ class GcsObject(ConditionalObject):
     def _send(self, target: str, **headers: str) -> Any:
         from laminar.storage.cloud.pooled_http import send
 
-        headers |= {} if is_anonymous(self._root) else google_headers()
+        headers |= {} if self.is_anonymous else google_headers()
         # As Arrow does, bill no project for reads: that would take another permission.
         headers.pop("x-goog-user-project", None)
         with noting_certificate(self.endpoint):

@@ -40,6 +40,7 @@ NO_RESPONSE: Final = (
     *(exceptions.ConnectionError, exceptions.HTTPClientError, exceptions.IncompleteReadError),
     *(exceptions.FlexibleChecksumError, ResponseParserError),
 )
+UPLOAD_GONE: Final = ("NoSuchUpload", "404")
 
 REASONS: Final = {
     "AccessDenied": "access denied",
@@ -98,7 +99,7 @@ class S3Bucket:
             try:
                 return self._client.get_object(**where)["Body"].read()
             except ClientError as error:
-                if error.response["Error"]["Code"] == "InvalidRange":
+                if _code(error) == "InvalidRange":
                     return b""
                 raise
 
@@ -155,7 +156,7 @@ class S3Bucket:
                 MultipartUpload={"Parts": tags},
             )
         except StoreError as error:
-            if not _is_gone(error.__cause__):
+            if _code(error.__cause__) not in UPLOAD_GONE:
                 raise
             try:  # an earlier attempt may have completed the upload, and its response was lost
                 self._call(self._client.head_object, upload.name)
@@ -167,7 +168,7 @@ class S3Bucket:
         try:
             self._call(self._client.abort_multipart_upload, upload.name, UploadId=upload.id)
         except StoreError as error:
-            if not _is_gone(error.__cause__):
+            if _code(error.__cause__) not in UPLOAD_GONE:
                 raise
 
     def revoke(self, upload: Upload) -> None:
@@ -233,7 +234,7 @@ class S3Bucket:
             return with_retries(self._uri, partial(call, Bucket=self._bucket, **options), _failure)
         except ERRORS as error:
             where = self._display_name if name is None else f"{self._display_name}/{name}"
-            if isinstance(error, ClientError) and error.response["Error"]["Code"] == "NoSuchKey":
+            if _code(error) == "NoSuchKey":
                 raise NotFoundError(f"{where}: there is no such object") from error
             raise StoreError(f"{where}: {_reason(error)}") from error
 
@@ -292,7 +293,7 @@ def _without_expectation(request: Any, **_: object) -> None:
 def _failure(error: Exception) -> Failure | None:
     if isinstance(error, ClientError):
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
-        return by_response(status, error.response["Error"].get("Code"))
+        return by_response(status, _code(error))
     if isinstance(error, TokenError):
         return by_words(error)
     return Failure.UNREACHABLE if isinstance(error, NO_RESPONSE) else None
@@ -302,11 +303,9 @@ def _is_minio(response: dict[str, Any]) -> bool:
     return "minio" in response["ResponseMetadata"]["HTTPHeaders"].get("server", "").lower()
 
 
-def _is_gone(error: BaseException | None) -> bool:
-    return isinstance(error, ClientError) and error.response["Error"]["Code"] in (
-        "NoSuchUpload",
-        "404",
-    )
+def _code(error: BaseException | None) -> str | None:
+    """The service's error code, if it has answered."""
+    return error.response["Error"].get("Code") if isinstance(error, ClientError) else None
 
 
 def _reason(error: Exception) -> str:

@@ -21,7 +21,7 @@ from laminar.errors import InputError, OutputError
 from laminar.io.commit.output_folder import locked_parts
 from laminar.io.dialects import metadata
 from laminar.io.hive import column, is_spelled_as, keys_of, recorded_types
-from laminar.io.naming import EXTENSION, hash_of, partition_of
+from laminar.io.naming import hash_of, partition_of
 from laminar.io.read.file_facts import READ_ERRORS
 from laminar.io.read.folder_columns import written_type
 from laminar.io.read.sources import reason
@@ -189,7 +189,7 @@ def check_files(spec: JobSpec, schema: pa.Schema, file_names: Sequence[str]) -> 
 
 def _check_file_name(spec: JobSpec, name: str) -> None:
     """Check the options that a file's path reveals: its format, hash and partition folders."""
-    if not name.endswith(EXTENSION[spec.output_format]):
+    if not name.endswith(spec.output_format):
         raise _mismatch_error(spec, name, f"has a different {spell('--format')}")
     if hash_of(name) != spec.hash:
         raise _mismatch_error(

@@ -40,9 +40,8 @@ from laminar.io.read.parquet.footer import read_metadata
 from laminar.io.read.sources import local_path, plain_name
 from laminar.io.target import File
 from laminar.storage.cloud.aws_settings import ENDPOINT, aws_settings
-from laminar.storage.cloud.azure_account import SCHEMES as AZURE_SCHEMES
 from laminar.storage.cloud.azure_account import azure_place
-from laminar.storage.cloud.clients import delta_options
+from laminar.storage.cloud.clients import delta_options, is_azure
 from laminar.support.option_names import spell
 from laminar.support.paths import check_not_collapsed, is_uri
 
@@ -317,7 +316,7 @@ def _address(name: str) -> tuple[object, str]:
     """The bucket or container of a location, and the absolute path in it."""
     if (local := local_path(name)) is not None:
         return None, os.path.realpath(local)
-    if name.partition("://")[0].lower() in AZURE_SCHEMES:
+    if is_azure(name):
         place = azure_place(name)
         return (place.account, place.container), f"/{place.path}"
     uri = urlsplit(delta_options(name)["table_uri"])

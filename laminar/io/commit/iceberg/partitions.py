@@ -22,9 +22,7 @@ from laminar.io import hive
 from laminar.io.commit.replacement import Partition
 from laminar.io.output_options import ICEBERG
 from laminar.io.write import iceberg_transforms
-
-_UNITS: Final = {"hour": "h", "day": "D", "month": "M", "year": "Y"}
-"""NumPy's unit for each time transform, finest first."""
+from laminar.io.write.iceberg_transforms import TIME_UNITS
 
 _STORED_UNITS: Final = {"date": "D", "timestamp": "us", "timestamptz": "us"}
 
@@ -84,7 +82,7 @@ def _folder_text(field: Any, text: str | None, schema: Any) -> str | None:
         return None
     transform, kind = str(field.transform), _value_type(field, schema)
     try:
-        if transform in _UNITS:
+        if transform in TIME_UNITS:
             return str(_time_ordinal(text, transform))
         value = hive.column(text, kind, 1)
         return str(iceberg_transforms.evaluate(f"{ICEBERG}identity", value)[0].as_py())
@@ -123,13 +121,15 @@ def _fields(spec: Any, schema: Any) -> Iterator[tuple[Hashable, int, Callable[[A
     stored = spec.partition_type(schema).fields
     for position, (field, typed) in enumerate(zip(spec.fields, stored, strict=True)):
         transform, kind = str(field.transform), typed.field_type
-        unit = _STORED_UNITS.get(str(kind)) if transform == "identity" else _UNITS.get(transform)
-        if transform != "void" and transform not in _UNITS:
+        unit = (
+            _STORED_UNITS.get(str(kind)) if transform == "identity" else TIME_UNITS.get(transform)
+        )
+        if transform != "void" and transform not in TIME_UNITS:
             # The serialized form is equal for equal values, whichever Python type they have.
             yield (field.source_id, transform), position, partial(to_bytes, kind)
         if unit is not None:
-            units = ["us", *_UNITS.values()]
-            for name, coarser in _UNITS.items():
+            units = ["us", *TIME_UNITS.values()]
+            for name, coarser in TIME_UNITS.items():
                 if units.index(coarser) >= units.index(unit):
                     yield (field.source_id, name), position, partial(_rounded, unit, coarser)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -30,22 +31,16 @@ REMOTE_BUFFER_BYTES_MAX: Final = 4 << 20
 allows, and otherwise read through a larger buffer."""
 
 
+@dataclass(slots=True)
 class RowGroupReader:
     """Reads the columns ``held`` of the schema ``logical``. Keeps the last file open."""
 
-    def __init__(
-        self,
-        logical: pa.Schema,
-        held: pa.Schema,
-        dictionary_columns: Sequence[str],
-        budget: Budget,
-        folder: Path | None,
-    ) -> None:
-        self._logical, self._held = logical, held
-        self._dictionary_columns = dictionary_columns
-        self._budget = budget
-        self._folder = folder
-        self._open: tuple[InputFile, ParquetInput, BatchSizer] | None = None
+    logical: pa.Schema
+    held: pa.Schema
+    dictionary_columns: Sequence[str]
+    budget: Budget
+    folder: Path | None
+    _open: tuple[InputFile, ParquetInput, BatchSizer] | None = None
 
     def batches(self, split: Split, ahead: ReadAhead, row_bytes: float) -> Iterator[pa.RecordBatch]:
         """The rows of a split, in the file's types.
@@ -58,14 +53,14 @@ class RowGroupReader:
         stored = stored_names(split.scan, file.schema_arrow)
         stored = {name: stored[name] for name in stored if name not in split.shadowed}
         fields = [
-            field.with_name(stored[field.name]) for field in self._logical if field.name in stored
+            field.with_name(stored[field.name]) for field in self.logical if field.name in stored
         ]
-        target = pa.schema(fields).with_metadata(self._logical.metadata)
+        target = pa.schema(fields).with_metadata(self.logical.metadata)
         columns = file.schema_arrow.names
         if selectable(columns):
-            wanted = set(self._held.names)
+            wanted = set(self.held.names)
             columns = [stored[name] for name in stored if name in wanted]
-        expected_rows = self._budget.batch_rows(row_bytes)
+        expected_rows = self.budget.batch_rows(row_bytes)
         for group in split.pieces:  # one at a time: dictionaries differ between row groups
             metadata = file.metadata.row_group(group)
             if metadata.total_byte_size > PAGES_BYTES_MIN:
@@ -76,7 +71,7 @@ class RowGroupReader:
                     source.hold([])
                     source.hold(ahead.take(split, group))
                 chunks = chunk_ranges(metadata, columns)
-                fits = sum(map(len, chunks)) <= self._budget.ahead_bytes - 2 * ahead.size_bytes
+                fits = sum(map(len, chunks)) <= self.budget.ahead_bytes - 2 * ahead.size_bytes
                 source.remote.prefetch(chunks if fits else ())
                 scan = fits
             least = 0 if scan else row_bytes
@@ -87,10 +82,10 @@ class RowGroupReader:
             else:
                 names = bundles[0] if len(bundles[0]) < len(file.schema_arrow) else None
                 may_fit = 0 < metadata.num_rows <= expected_rows and not sizer.has_lists
-                is_whole = may_fit and is_small(metadata, self._budget.batch_bytes)
+                is_whole = may_fit and is_small(metadata, self.budget.batch_bytes)
                 batches = file.batches(group, None if is_whole else sizes(columns), names, target)
             batches = file.indexed(batches, group)
-            yield from scanner.rows(group, batches, self._logical) if scanner else batches
+            yield from scanner.rows(group, batches, self.logical) if scanner else batches
 
     def close(self) -> None:
         """Close the file that is kept open between splits."""
@@ -100,7 +95,7 @@ class RowGroupReader:
 
     def _bundles(self, source: InputFile, group: Any, names: list[str]) -> list[list[str]]:
         """Columns that can be read together: their pages are in memory at the same time."""
-        limit = self._budget.pages_bytes
+        limit = self.budget.pages_bytes
         if group.total_byte_size <= limit or not selectable(names):
             return [names]
         sizes = dict.fromkeys(names, 0)
@@ -130,7 +125,7 @@ class RowGroupReader:
 
         Each bundle of columns is decoded into a spill file in turn, which is then read by rows.
         """
-        spill = TableSpill(self._folder)
+        spill = TableSpill(self.folder)
         for names in bundles:
             spill.append(file.batches(group, sizes(names), names, target))
         mapped, tables = spill.read()
@@ -157,22 +152,22 @@ class RowGroupReader:
             self.close()
             source = InputFile.planned(split)
             source.hold(first)
-            shared = self._budget.pages_bytes // (4 * len(self._logical))
+            shared = self.budget.pages_bytes // (4 * len(self.logical))
             most = REMOTE_BUFFER_BYTES_MAX if source.remote else READ_BUFFER_BYTES_MAX
             raw = source.open()
             file = ParquetInput(
                 split.source,
                 raw,
                 metadata=parsed(footer_of(source)),
-                read_dictionary=self._dictionary_columns or None,
+                read_dictionary=self.dictionary_columns or None,
                 buffer_size=max(READ_BUFFER_BYTES_MIN, min(most, shared)),
                 pre_buffer=False,
             )
-            if not any(map(is_view, self._held.types)):
+            if not any(map(is_view, self.held.types)):
                 file.decode_directly(
-                    [field.name for field in self._held if pa.types.is_decimal64(field.type)]
+                    [field.name for field in self.held if pa.types.is_decimal64(field.type)]
                 )
-            sizer = BatchSizer(raw, file.metadata, file.schema_arrow, self._budget.batch_bytes)
+            sizer = BatchSizer(raw, file.metadata, file.schema_arrow, self.budget.batch_bytes)
             self._open = source, file, sizer
         return self._open
 
