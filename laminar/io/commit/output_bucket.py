@@ -61,7 +61,6 @@ class BucketOutput(outputs.Run):
         """Whether an earlier run was publishing at the takeover. That run may still finish."""
 
     def check(self) -> None:
-        """See :meth:`.output.Output.check`."""
         with self._failing("write to"):
             self._bucket: Bucket = open_bucket(self.place)
             self._list_replaceable()
@@ -97,17 +96,14 @@ class BucketOutput(outputs.Run):
                 self._bucket.delete([self._claim.name])
 
     def save(self, manifest: bytes) -> None:
-        """See :meth:`.output.Output.save`."""
         self._manifest = manifest  # also if only the response is lost
         with self._failing("write to"):
             self._bucket.write(self._claim.manifest_name, manifest)
 
     def saved(self) -> bytes:
-        """See :meth:`.output.Output.saved`."""
         return self._manifest or b""
 
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
-        """See :meth:`.output.Output.delete_begun`."""
         with self._failing("clean up"):
             self._abort(lambda name: partition_of(name) in partitions and name not in finished)
 
@@ -117,7 +113,6 @@ class BucketOutput(outputs.Run):
         partition: Keys = (),
         check_append: Callable[[], None] | None = None,
     ) -> tuple[str, ...]:
-        """See :meth:`.output.Output.publish`."""
         names = {file.name for file in files}
         markers = marker_names(names, self.run_id)
         with self._failing("publish"):
@@ -144,7 +139,6 @@ class BucketOutput(outputs.Run):
         return ()
 
     def add(self, files: Collection[File], record: bytes) -> outputs.EarlierRuns:
-        """See :meth:`.output.Output.add`."""
         records = {}
         with self._failing("publish"):
             unused = self._unused_uploads(files)
@@ -167,12 +161,10 @@ class BucketOutput(outputs.Run):
         return outputs.EarlierRuns(earlier_files - {file.name for file in files}, records)
 
     def check_owner(self) -> None:
-        """See :meth:`.output.Output.check_owner`."""
         with self._failing("publish"):
             self._claim.check()
 
     def delete(self, names: Iterable[str]) -> None:
-        """See :meth:`.output.Output.delete`."""
         with self._failing("clean up"):
             self._bucket.delete(names)
 

@@ -105,20 +105,17 @@ class Staging(outputs.Run):
         self._remove_parents()
 
     def save(self, manifest: bytes) -> None:
-        """See :meth:`.output.Output.save`."""
         path = self.place / MANIFEST
         with outputs.failing("write", path):
             replace_file(path, manifest, file_mode_in(self.place.parent))
             sync_folder(self.place.parent)
 
     def saved(self) -> bytes:
-        """See :meth:`.output.Output.saved`."""
         path = self.place / MANIFEST
         with outputs.failing("read", path):
             return path.read_bytes()
 
     def delete_begun(self, partitions: Container[int], finished: Container[str]) -> None:
-        """See :meth:`.output.Output.delete_begun`."""
         outputs.delete_begun(self.place, partitions, finished)
 
     def publish(
@@ -127,7 +124,6 @@ class Staging(outputs.Run):
         partition: Keys = (),
         check_append: Callable[[], None] | None = None,
     ) -> tuple[str, ...]:
-        """See :meth:`.output.Output.publish`."""
         names = [file.name for file in files]
         try:
             with self._locked():
@@ -154,7 +150,6 @@ class Staging(outputs.Run):
         return notes
 
     def add(self, files: Collection[File], record: bytes) -> outputs.EarlierRuns:
-        """See :meth:`.output.Output.add`."""
         names = [file.name for file in files]
         with outputs.failing("publish", self._display_name), self._locked():
             self._check_publishable(names)
@@ -170,12 +165,10 @@ class Staging(outputs.Run):
             return outputs.EarlierRuns(earlier_files, self._records_of_ended_runs())
 
     def check_owner(self) -> None:
-        """See :meth:`.output.Output.check_owner`."""
         if not self.place.exists():
             raise OutputError(f"another run has removed {self.place}: run the job again")
 
     def delete(self, names: Iterable[str]) -> None:
-        """See :meth:`.output.Output.delete`."""
         with outputs.failing("clean up", self._display_name):
             for name in names:
                 (self._out / name).unlink(missing_ok=True)

@@ -83,7 +83,7 @@ def part_files(place: Path | str, spill_dirs: Sequence[Path] = ()) -> PartFiles:
 
 
 class FolderFiles:
-    """Files in a local folder, where ``suffix`` follows each name."""
+    """:class:`PartFiles` in a local folder, where ``suffix`` follows each name."""
 
     def __init__(self, folder: Path, suffix: str = "") -> None:
         self._folder = folder
@@ -96,7 +96,6 @@ class FolderFiles:
         return str(self._folder)
 
     def create(self, name: str) -> PartFile:
-        """See :meth:`PartFiles.create`."""
         # Not the folder itself: a late writer must fail once the driver has removed that.
         for parent in reversed(Path(name).parents[:-1]):
             (self._folder / parent).mkdir(exist_ok=True)
@@ -110,7 +109,6 @@ class FolderFiles:
         self._synced[name] = self._threads.submit(_durable_receipt, self._path(name))
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
-        """See :meth:`PartFiles.receipts`."""
         receipts: dict[str, str] = {}
         for name in names:
             try:
@@ -124,7 +122,6 @@ class FolderFiles:
         return receipts
 
     def lost(self, files: Sequence[File]) -> list[File]:
-        """See :meth:`PartFiles.lost`."""
         return [file for file in files if not self._is_intact(file)]
 
     def _is_intact(self, file: File) -> bool:
@@ -142,7 +139,7 @@ def _receipt(path: Path) -> str:
 
 
 class FolderFile:
-    """A file in a folder."""
+    """A :class:`PartFile` in a folder."""
 
     def __init__(self, path: Path, finished: Callable[[], None]) -> None:
         self._path = path
@@ -153,24 +150,21 @@ class FolderFile:
         return str(self._path)
 
     def open(self) -> Any:
-        """See :meth:`PartFile.open`."""
         return pa.OSFile(str(self._path), "wb")
 
     def appended(self, sink: Any) -> None:
-        """See :meth:`PartFile.appended`."""
         if (size := sink.tell()) - self._written_back >= WRITEBACK_BYTES:
             start_writeback(sink.fileno(), self._written_back, size)
             self._written_back = size
 
     def finish(self) -> int:
-        """See :meth:`PartFile.finish`."""
         size = self._path.stat().st_size
         self._finished()
         return size
 
 
 class BucketFiles:
-    """Uploads to a bucket, made by a thread pool separate from the writer threads."""
+    """:class:`PartFiles` that a thread pool, separate from the writers, uploads to a bucket."""
 
     def __init__(self, place: str) -> None:
         self.scratch: Path | None = None
@@ -192,12 +186,10 @@ class BucketFiles:
         return self._bucket.result()
 
     def create(self, name: str) -> PartFile:
-        """See :meth:`PartFiles.create`."""
         file = self._files[name] = BucketFile(self, name, part_sizes(self._uri))
         return file
 
     def receipts(self, names: Iterable[str]) -> Mapping[str, str]:
-        """See :meth:`PartFiles.receipts`."""
         try:
             with waiting_for_store():
                 return {name: self._files.pop(name).receipt() for name in names}
@@ -233,7 +225,7 @@ class BucketFiles:
 
 
 class BucketFile:
-    """An upload, and the file that Arrow writes to.
+    """A :class:`PartFile` that is an upload, and the file that Arrow writes to.
 
     Each part is buffered in a temporary file until it is full: parts take megabytes, and a worker
     may write a thousand files at a time.
@@ -256,7 +248,6 @@ class BucketFile:
         return f"{self._files}/{self._name}"
 
     def open(self) -> Any:
-        """See :meth:`PartFile.open`."""
         open_file: Any = pa.PythonFile
         return open_file(self, "w")
 

@@ -55,11 +55,9 @@ class AzureBucket:
         return self._display_name
 
     def names(self, prefix: str = "") -> Iterator[str]:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
         yield from self._list("metadata", prefix)
 
     def read(self, name: str, offsets: range | None = None) -> bytes:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.read`."""
         bounds = (offsets.start, len(offsets)) if offsets else ()
 
         def attempt() -> Any:
@@ -74,25 +72,20 @@ class AzureBucket:
         return content
 
     def write(self, name: str, data: bytes) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.write`."""
         self._upload(partial(self._blob(name).upload_blob, overwrite=True), name, data)
 
     def delete(self, names: Iterable[str]) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.delete`."""
         all_results(lambda name: self._call(partial(self._delete, name), name), names)
 
     def begin(self, name: str) -> Upload:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.begin`."""
         return Upload(name, ONLY_ONE)
 
     def send(self, upload: Upload, number: int, data: IO[bytes]) -> str:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.send`."""
         block = f"{number:05}"
         self._upload(partial(self._blob(upload.name).stage_block, block), upload.name, data.read())
         return block
 
     def complete(self, upload: Upload, parts: Sequence[str]) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.complete`."""
         blocks = [BlobBlock(part) for part in parts]
         self._call(partial(self._blob(upload.name).commit_block_list, blocks), upload.name)
 
@@ -104,12 +97,10 @@ class AzureBucket:
         self.complete(upload, [])
 
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
-        """See :meth:`.Bucket.missing`."""
         found = set(self.uploads())
         return (upload for upload in uploads if upload not in found)
 
     def uploads(self) -> Iterator[Upload]:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.uploads`."""
         there = set(self.names())
         for name in self._list("uncommittedblobs"):
             if name not in there:

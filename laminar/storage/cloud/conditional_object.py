@@ -79,7 +79,6 @@ class S3Object(ConditionalObject):
     """Unlike Azure, S3 accepts a range that counts from the end."""
 
     def tail(self, size: int) -> tuple[Version, memoryview]:
-        """See :meth:`ConditionalObject.tail`."""
         metadata, data = self._get({"range": {"suffix": size}})
         return version_of(metadata), data
 

@@ -31,7 +31,6 @@ class GcsObject(ConditionalObject):
     is_anonymous: bool
 
     def version(self) -> Version:
-        """See :meth:`.ConditionalObject.version`."""
         return _version(self._resource())
 
     def tail(self, size: int) -> tuple[Version, memoryview] | None:
@@ -50,7 +49,6 @@ class GcsObject(ConditionalObject):
         return Version(int(total), tag), memoryview(response.data)
 
     def read(self, wanted: range, version: Version) -> memoryview | None:
-        """See :meth:`.ConditionalObject.read`."""
         options: dict[str, object] = {"range": (wanted.start, wanted.stop)}
         try:
             metadata, data = self._get(options)
@@ -74,7 +72,6 @@ class GcsObject(ConditionalObject):
         return data
 
     def below(self) -> Iterator[tuple[str, Version]]:
-        """See :meth:`.ConditionalObject.below`."""
         query = {"prefix": f"{self.key}/", "fields": "items(name,size,etag),nextPageToken"}
         while True:
             page = self._json(f"?{urlencode(query)}")

@@ -86,13 +86,11 @@ class S3Bucket:
         return self._display_name
 
     def names(self, prefix: str = "") -> Iterator[str]:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.names`."""
         for page in self._pages("list_objects_v2", self._prefix + prefix):
             for entry in page.get("Contents", ()):
                 yield entry["Key"].removeprefix(self._prefix)
 
     def read(self, name: str, offsets: range | None = None) -> bytes:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.read`."""
         options = {"Range": f"bytes={offsets[0]}-{offsets[-1]}"} if offsets else {}
 
         def attempt(**where: Any) -> Any:
@@ -107,11 +105,9 @@ class S3Bucket:
         return content
 
     def write(self, name: str, data: bytes) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.write`."""
         self._call(self._client.put_object, name, Body=data)
 
     def delete(self, names: Iterable[str]) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.delete`."""
         left = iter(names)
         while keys := [self._prefix + name for name in islice(left, DELETED_AT_ONCE)]:
             self._call(partial(self._delete, keys))
@@ -130,11 +126,9 @@ class S3Bucket:
             raise ClientError({"Error": errors[0]}, "DeleteObjects")
 
     def begin(self, name: str) -> Upload:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.begin`."""
         return Upload(name, self._call(self._client.create_multipart_upload, name)["UploadId"])
 
     def send(self, upload: Upload, number: int, data: IO[bytes]) -> str:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.send`."""
         start = data.tell()
 
         def attempt(**where: Any) -> Any:
@@ -146,7 +140,6 @@ class S3Bucket:
         return tag
 
     def complete(self, upload: Upload, parts: Sequence[str]) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.complete`."""
         tags = [{"PartNumber": number, "ETag": tag} for number, tag in enumerate(parts, 1)]
         try:
             self._call(
@@ -164,7 +157,6 @@ class S3Bucket:
                 raise error from None
 
     def abort(self, upload: Upload) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.abort`."""
         try:
             self._call(self._client.abort_multipart_upload, upload.name, UploadId=upload.id)
         except StoreError as error:
@@ -172,11 +164,9 @@ class S3Bucket:
                 raise
 
     def revoke(self, upload: Upload) -> None:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.revoke`."""
         self.abort(upload)
 
     def uploads(self) -> Iterator[Upload]:
-        """See :meth:`laminar.storage.cloud.bucket.Bucket.uploads`."""
         # MinIO lists the uploads of one exact key or of the whole bucket, not of a prefix.
         for page in self._pages("list_multipart_uploads", "" if self._is_minio else self._prefix):
             if _is_minio(page) and not self._is_minio:
@@ -186,7 +176,6 @@ class S3Bucket:
             yield from self._uploads_in([page])
 
     def missing(self, uploads: Iterable[Upload]) -> Iterator[Upload]:
-        """See :meth:`.Bucket.missing`."""
         listed = set(self.uploads())
         for upload in uploads:
             # MinIO lists a bucket's uploads from one server's memory, which a restart clears.

@@ -81,27 +81,22 @@ class DeltaTable:
         return f"{self._table.metadata().id} {self._version()}"
 
     def check_folder(self, folder: Path | str) -> None:
-        """See :meth:`..tables.Table.check_folder`."""
         self._prefix(str(folder))
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:
-        """See :meth:`..tables.Table.schema_for`."""
         return arrow_schema(self._schema(schema))
 
     def create(self, schema: pa.Schema) -> None:
-        """See :meth:`..tables.Table.create`."""
         self._refresh()
         if self._table is None:
             self._attempt(lambda: self._create(schema, [], _properties()))
             self._refresh()
 
     def named_partition(self) -> Partition:
-        """See :meth:`..tables.Table.named_partition`."""
         schema = arrow_schema(self._table.schema())
         return _partition_of(spelled(self.writing.named_partition, schema))
 
     def live_files(self) -> list[LiveFile]:
-        """See :meth:`..tables.Table.live_files`."""
         return [] if self._table is None else list(_live_files(self._table, self.folder))
 
     def add(
@@ -111,7 +106,6 @@ class DeltaTable:
         schema: pa.Schema | None,
         confirm: Callable[[], None],
     ) -> bool:
-        """See :meth:`..tables.Table.add`."""
         self._refresh()
         once = _properties(deltalake.Transaction(self._run, 1))
         if self._table is None:
@@ -128,18 +122,15 @@ class DeltaTable:
         return self._attempt(lambda: self._commit(folder, files, once, removed))
 
     def committed_version(self, writer: str) -> int:
-        """See :meth:`..tables.Table.committed_version`."""
         return 0 if self._table is None else int(self._table.transaction_version(writer) or 0)
 
     def has(self, writer: str, version: int) -> bool:
-        """See :meth:`..tables.Table.has`."""
         self._refresh()
         if self._table is None:
             raise OutputError("the table no longer exists")
         return self.committed_version(writer) >= version
 
     def accepts(self, files: Sequence[File]) -> bool:
-        """See :meth:`..tables.Table.accepts`."""
         try:
             self._actions(self.folder, files, self._table.schema())
         except (OutputError, KeyError, pa.ArrowInvalid):  # the last two are from partition values
@@ -147,7 +138,6 @@ class DeltaTable:
         return True
 
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
-        """See :meth:`..tables.Table.add_once`."""
         if self.has(writer, version):
             return True
         once = _properties(deltalake.Transaction(writer, version))

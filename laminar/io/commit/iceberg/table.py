@@ -110,19 +110,16 @@ class IcebergTable:
             raise OutputError(f"Iceberg cannot refer to a folder with # or ? in its path: {folder}")
 
     def schema_for(self, schema: pa.Schema) -> pa.Schema:
-        """See :meth:`..tables.Table.schema_for`."""
         return pa.schema(self._table.schema().as_arrow())
 
     def create(self, schema: pa.Schema) -> None:
         """See :meth:`..tables.Table.create`. An Iceberg table must exist already."""
 
     def named_partition(self) -> Partition:
-        """See :meth:`..tables.Table.named_partition`."""
         table = self._table
         return named_partition(self.writing.named_partition, table.spec(), table.schema())
 
     def live_files(self) -> list[LiveFile]:
-        """See :meth:`..tables.Table.live_files`."""
         return list(self._live_files(self._table.current_snapshot(), self._table.spec()))
 
     def add(
@@ -132,7 +129,6 @@ class IcebergTable:
         schema: pa.Schema | None,
         confirm: Callable[[], None],
     ) -> bool:
-        """See :meth:`..tables.Table.add`."""
         for path, field in walk(schema or ()):  # release 0.1 wrote the ids of the input
             if (number := tag(field, FIELD_ID)) and int(number) != self._planned_ids.get(path):
                 raise OutputError(f"column {'.'.join(path)!r} has a field id of another table")
@@ -143,7 +139,6 @@ class IcebergTable:
         return self._commit(folder, files, {}, {})
 
     def committed_version(self, writer: str) -> int:
-        """See :meth:`..tables.Table.committed_version`."""
         return int(self._table.properties.get(writer, 0))
 
     def has(self, writer: str, version: int) -> bool:
@@ -164,7 +159,6 @@ class IcebergTable:
         return True
 
     def add_once(self, files: Sequence[File], writer: str, version: int) -> bool:
-        """See :meth:`..tables.Table.add_once`."""
         if self.has(writer, version):
             return True
         properties = iceberg_retention.missing_properties(self._table.properties)

@@ -52,7 +52,6 @@ class DeltaVersion:
         self.number = number
 
     def files(self) -> list[SourceFile]:
-        """See ``TableVersion``."""
         if files := [file for _, file in self.timed_files()]:
             return files
         keys = tuple((name, None) for name in self._table.metadata().partition_columns)

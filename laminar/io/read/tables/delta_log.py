@@ -42,17 +42,14 @@ class DeltaLog:
         """No commit that was read after this version has changed the table's metadata."""
 
     def is_current(self) -> bool:
-        """See ``TableLog``."""
         is_same = self._stamp == self._stamp_of_log()
         return is_same and self._commit_file(self.latest[1] + 1) is None
 
     def snapshot(self, version: Version) -> list[SourceFile]:
-        """See ``TableLog``."""
         self._check(version)
         return self._files(version[1], None)
 
     def append_orders(self, version: Version) -> dict[str, tuple[int, ...]]:
-        """See ``TableLog``."""
         orders: dict[str, tuple[int, ...]] = {}
         numbers = range(version[1], -1, -1)
         for number, actions in zip(numbers, side_by_side(self._actions, numbers), strict=True):
@@ -63,13 +60,11 @@ class DeltaLog:
         return orders
 
     def commits(self, after: Version) -> list[Commit]:
-        """See ``TableLog``."""
         self._check(after)
         numbers = range(after[1] + 1, self.latest[1] + 1)
         return list(map(self._commit, numbers, side_by_side(self._actions, numbers)))
 
     def last_adding(self, names: Collection[str]) -> Version:
-        """See ``TableLog``."""
         for number in range(self.latest[1], -1, -1) if names else ():
             if (actions := self._actions(number)) is None:  # so a checkpoint has the files
                 return [self.latest[0], number] if self._has_checkpoint(number) else self.latest

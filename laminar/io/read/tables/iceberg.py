@@ -61,7 +61,6 @@ class IcebergVersion:
         self._columns = {field.name: field for field in self.table.schema().fields}
 
     def files(self) -> list[SourceFile]:
-        """See ``TableVersion``."""
         return self._or_empty(self._files_in([manifest.manifest_path for manifest in self._data]))
 
     def grouped_files(self) -> list[SourceFile]:

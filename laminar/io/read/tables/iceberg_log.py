@@ -47,7 +47,6 @@ class IcebergLog:
         return not self._name.startswith("iceberg:")
 
     def snapshot(self, version: Version) -> list[SourceFile]:
-        """See ``TableLog``."""
         self._check(version)
         if version[1] is None:
             return []
@@ -56,7 +55,6 @@ class IcebergLog:
         return self._files(self._entries(self._snapshots[version[1]]))
 
     def append_orders(self, version: Version) -> dict[str, tuple[int, ...]]:
-        """See ``TableLog``."""
         snapshot = self._snapshots.get(version[1])
         orders = {}
         for entry in self._entries(snapshot) if snapshot else ():
@@ -67,7 +65,6 @@ class IcebergLog:
         return orders
 
     def commits(self, after: Version) -> list[Commit]:
-        """See ``TableLog``."""
         self._check(after)
         commits, snapshots = [], self._following(after)
         for snapshot in snapshots:
@@ -81,7 +78,6 @@ class IcebergLog:
         return _judged_by_transaction(self._table, snapshots, commits)
 
     def last_adding(self, names: Collection[str]) -> Version:
-        """See ``TableLog``."""
         real = set(map(os.path.realpath, names))
         for snapshot in reversed(self._following(self._version(None))) if names else ():
             files = (plain_name(entry.data_file.file_path) for entry in self._own(snapshot))
