@@ -261,7 +261,7 @@ def iceberg_properties(uri: str) -> dict[str, str]:
 
 
 def open_catalog(name: str) -> Any:
-    """Load the catalog ``name`` from PyIceberg's settings."""
+    """Load the catalog ``name`` from PyIceberg's settings. The caller closes it."""
     from pyiceberg.catalog import load_catalog
     from pyiceberg.utils.config import Config
 

@@ -1,3 +1,4 @@
+import gc
 import random
 import uuid
 from decimal import Decimal
@@ -30,6 +31,30 @@ def test_files_get_the_field_ids_of_the_target(catalog, tmp_path):
     copy(tmp_path / "in.parquet", tmp_path / "out", table=TABLE)
     assert table.refresh().scan("cost = 3").to_arrow().to_pylist() == rows.to_pylist()
     assert not list(table.scan("cost = 2").plan_files())
+
+
+def test_catalog_connections_are_closed(catalog, tmp_path):
+    from sqlalchemy import Pool, event
+
+    rows = pa.table({"id": [1]})
+    pq.write_table(rows, tmp_path / "in.parquet")
+    catalog.create_table("shop.t", rows.schema)
+    opened, closed = [], []
+    listeners = {
+        "connect": lambda connection, _: opened.append(connection),
+        "close": lambda connection, _: closed.append(connection),
+    }
+    for name, listener in listeners.items():
+        event.listen(Pool, name, listener)
+    try:
+        copy(tmp_path / "in.parquet", tmp_path / "out", table=TABLE)
+        copy(TABLE, tmp_path / "copy")
+        gc.collect()
+    finally:
+        for name, listener in listeners.items():
+            event.remove(Pool, name, listener)
+    assert opened
+    assert set(opened) <= set(closed)
 
 
 def test_partitions_follow_the_spec(catalog, tmp_path):

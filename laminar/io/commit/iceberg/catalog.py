@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
@@ -12,6 +13,7 @@ from pyiceberg.table.update import AddSnapshotUpdate, RemoveSnapshotsUpdate
 
 from laminar.storage.cloud.clients import open_catalog
 from laminar.storage.cloud.retries import with_catalog_retries, with_retries
+from laminar.support.forks import unless_forked
 
 
 class UndecidedConflictError(Exception):
@@ -34,6 +36,8 @@ class VerifyingCatalog:
     def __init__(self, name: str) -> None:
         self._retried = partial(with_catalog_retries, name)
         self._catalog = self._retried(lambda: open_catalog(name))
+        # A table has no owner that closes it, and a fork shares the connections of an SQL catalog.
+        weakref.finalize(self, unless_forked(self._catalog.close))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._catalog, name)

@@ -279,8 +279,8 @@ def is_data(entry: Any) -> bool:
 def _open(name: str) -> Any:
     if name.startswith("iceberg:"):
         catalog, _, identifier = name.removeprefix("iceberg:").partition(".")
-        opened = with_catalog_retries(catalog, lambda: open_catalog(catalog))
-        table = with_catalog_retries(catalog, lambda: opened.load_table(identifier))
+        with with_catalog_retries(catalog, lambda: open_catalog(catalog)) as opened:
+            table = with_catalog_retries(catalog, lambda: opened.load_table(identifier))
         properties = iceberg_properties(table.location()) | table.io.properties
         table.io = load_file_io(properties, table.location())
         return table
