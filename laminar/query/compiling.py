@@ -8,8 +8,9 @@ the corrections cannot analyse is refused.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import pyarrow as pa
@@ -19,16 +20,15 @@ from laminar.io.schema import physical_schema
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.binding.macros import DEFINITIONS
 from laminar.query.corrections.faults import COST_FAULTS, Fault, UncheckedError
-from laminar.query.corrections.passed_columns import PassedColumn
-from laminar.query.corrections.rewriting import Rewritten, rewrite
+from laminar.query.corrections.rewriting import Findings, Rewritten, rewrite
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import engine_errors, is_time_out_of_range, reason_of
 from laminar.query.inputs.store import register_shared
 from laminar.query.inputs.tables import Table
-from laminar.query.positions import refuse_explain, with_position
+from laminar.query.positions import with_position
 from laminar.query.remedies import with_remedy
 from laminar.query.script import Script
-from laminar.query.statements import described_query, values_query
+from laminar.query.statements import described_query, refuse_explain, values_query
 
 _CORRECTABLE_ERRORS: Final = (
     "does not support logical expression",
@@ -56,13 +56,12 @@ class Compiled:
     schemas: Sequence[pa.Schema]
     faults: frozenset[Fault] | None = None
     """The faults that ``script`` corrects, or None if it is the user's text."""
-    notes: tuple[str, ...] = ()
-    declared_types: tuple[pa.DataType | None, ...] = ()
-    """See :attr:`Rewritten.declared_types`."""
-    passed_columns: dict[int, PassedColumn] = field(default_factory=dict)
-    row_bytes: float = 0
-    """See :attr:`Rewritten.row_bytes`."""
-    doubts: Mapping[int, str] = field(default_factory=dict)
+    findings: Findings = Findings()  # noqa: RUF009 - immutable
+
+    def logical_plan(self, number: int, engine: Engine) -> bytes:
+        """Serialize a query with the user's functions, which cannot be serialized on their own."""
+        with engine_errors("cannot send the query and its functions to a worker"):
+            return bytes(self.frames[number].logical_plan().to_bytes(engine.context))
 
 
 class _PlanningError(Exception):
@@ -71,6 +70,15 @@ class _PlanningError(Exception):
     def __init__(self, statement: str, error: BaseException) -> None:
         super().__init__(reason_of(error))
         self.statement = statement
+
+
+@contextmanager
+def _planning(statement: str) -> Iterator[None]:
+    try:
+        with engine_errors(""):
+            yield
+    except QueryError as error:
+        raise _PlanningError(statement, error.__cause__ or error) from error
 
 
 def compile_query(
@@ -106,7 +114,7 @@ def compile_query(
         frame = _bind_script(engine, original)
         original_names = frame.schema().names
         if rewritten is not None and not faults:
-            return _with_findings(_compile_script(engine, original, frame), rewritten)
+            return replace(_compile_script(engine, original, frame), findings=rewritten.findings)
     except _PlanningError as error:
         original_error = error
 
@@ -121,7 +129,7 @@ def compile_query(
         try:
             compiled = _compile_script(engine, original)
             if rewritten is not None and faults <= COST_FAULTS:
-                return _with_findings(compiled, rewritten)
+                return replace(compiled, findings=rewritten.findings)
         except _PlanningError as error:
             original_error = error
     if original_error is not None:
@@ -151,15 +159,11 @@ def _compile_describe(engine: Engine, described: Compiled) -> Compiled:
 
 def _bind_script(engine: Engine, script: Script) -> Any:
     """Create the script's views, and return the data frame of its query."""
-    statement = ""
-    try:
-        with engine_errors(""):
-            for statement in script.views:
-                engine.create_view(statement)
-            statement = script.text
-            return engine.query(statement)
-    except QueryError as error:
-        raise _PlanningError(statement, error.__cause__ or error) from error
+    for statement in script.views:
+        with _planning(statement):
+            engine.create_view(statement)
+    with _planning(script.text):
+        return engine.query(script.text)
 
 
 def _compile_script(engine: Engine, script: Script, bound: Any = None) -> Compiled:
@@ -170,14 +174,11 @@ def _compile_script(engine: Engine, script: Script, bound: Any = None) -> Compil
     """
     frames, plans, schemas = [], [], []
     for number, text in enumerate(script.queries):
-        try:
-            with engine_errors(""):
-                frame = engine.query(text) if bound is None else bound
-                frames.append(frame)
-                plans.append(frame.execution_plan())
-                schemas.append(engine.result_schema(frame))
-        except QueryError as error:
-            raise _PlanningError(text, error.__cause__ or error) from error
+        with _planning(text):
+            frame = engine.query(text) if bound is None else bound
+            frames.append(frame)
+            plans.append(frame.execution_plan())
+            schemas.append(engine.result_schema(frame))
         if number < len(script.shared):
             # Later queries are planned against a placeholder with two empty partitions.
             register_shared(engine, number, schemas[-1], [[], []])
@@ -197,18 +198,7 @@ def _compile_rewritten(
     *shared_schemas, result_schema = compiled.schemas
     result_schema = pa.schema(map(pa.Field.with_name, result_schema, names))
     schemas = [*shared_schemas, result_schema]
-    return _with_findings(replace(compiled, schemas=schemas, faults=rewritten.faults), rewritten)
-
-
-def _with_findings(compiled: Compiled, rewritten: Rewritten) -> Compiled:
-    return replace(
-        compiled,
-        notes=rewritten.notes,
-        declared_types=rewritten.declared_types,
-        passed_columns=rewritten.passed_columns,
-        row_bytes=rewritten.row_bytes,
-        doubts=rewritten.doubts,
-    )
+    return replace(compiled, schemas=schemas, faults=rewritten.faults, findings=rewritten.findings)
 
 
 def _merge_names(rewritten_names: Sequence[str | None], original_names: Sequence[str]) -> list[str]:

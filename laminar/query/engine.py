@@ -211,15 +211,10 @@ class Engine:
     def encoded_schema(self, schema: pa.Schema) -> Message:
         """Convert an Arrow schema to the protobuf format of serialized plans."""
         keys = [_field_key(field) for field in schema]
-        encoded = {}
-        uncached = {}
-        for key, field in zip(keys, schema, strict=True):
-            if key in _field_cache:
-                encoded[key] = _field_cache[key]
-            else:
-                uncached[key] = field
-        if uncached:
-            messages = self._encode_fields(list(uncached.values()))
+        by_key = dict(zip(keys, schema, strict=True))
+        encoded = {key: _field_cache[key] for key in keys if key in _field_cache}
+        if uncached := [key for key in by_key if key not in encoded]:
+            messages = self._encode_fields([by_key[key] for key in uncached])
             encoded.update(zip(uncached, messages, strict=True))
             if len(_field_cache) < CACHED_FIELDS_MAX:
                 _field_cache.update(encoded)

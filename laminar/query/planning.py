@@ -12,7 +12,7 @@ stages: see ``program``.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import chain, count
@@ -90,9 +90,7 @@ def explain(job: SqlJob, cache: InputCache) -> str:
                 lines.append(engine.query(text).execution_plan().display_indent())
         else:
             lines += _explain_stages(job, plan, plan.root, engine)
-        for fault in Fault:
-            if plan.faults and fault in plan.faults:
-                lines.append(f"corrected: {fault.value}")
+        lines += [f"corrected: {fault.value}" for fault in Fault if fault in (plan.faults or ())]
         return "\n".join(lines)
 
 
@@ -275,7 +273,8 @@ def _tables_to_convert(plan: QueryPlan, memory: Memory) -> set[str]:
 def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine, Compiled]:
     """Compile the query in a new engine that has the job's functions and these tables."""
     folder.mkdir()
-    batch_rows = _batch_rows(job.memory, tables)
+    row_bytes = max((table.plan.layout.row_bytes for table in tables), default=1)
+    batch_rows = job.memory.batch_rows(row_bytes)
     # Any plan for several partitions will do: tasks are sized later, by their bytes.
     engine = Engine(folder, job.memory, cores=2, batch_rows=batch_rows, session=job.session)
     _register_functions(engine, job.functions)
@@ -298,11 +297,6 @@ def _compile(job: SqlJob, tables: Sequence[Table], folder: Path) -> tuple[Engine
             raise
         return _compile(wide_job, tables, folder / "wide")
     return engine, compiled
-
-
-def _batch_rows(memory: Memory, tables: Iterable[Table]) -> int:
-    widest_row_bytes = max((table.plan.layout.row_bytes for table in tables), default=1)
-    return memory.batch_rows(widest_row_bytes)
 
 
 def _register_functions(engine: Engine, functions: Sequence[Any]) -> None:
@@ -328,11 +322,9 @@ def _plan_with_tables(
 ) -> tuple[QueryPlan, Engine]:
     """Make a distributed plan if possible, and otherwise a plan for one task."""
     engine, compiled = _compile(job, tables, next(folders))
-    notes = []
-    for table in tables:
-        for note in table.plan.notes:
-            notes.append(f"input {table.name!r}: {note}")
-    notes += compiled.notes
+    notes = [f"input {table.name!r}: {note}" for table in tables for note in table.plan.notes]
+    findings = compiled.findings
+    notes += findings.notes
     plan = QueryPlan(
         tables={table.number: table for table in tables},
         root=None,
@@ -342,10 +334,10 @@ def _plan_with_tables(
         notes=(),
         script=compiled.script,
         session=engine.session,
-        declared_types=compiled.declared_types,
-        doubts=compiled.doubts,
+        declared_types=findings.declared_types,
+        doubts=findings.doubts,
         faults=compiled.faults,
-        row_bytes=compiled.row_bytes + job.session.function_value_bytes,
+        row_bytes=findings.row_bytes + job.session.function_value_bytes,
     )
     pruner = RowGroupPruner(lambda: engine, dict(plan.tables))
     try:
@@ -354,11 +346,14 @@ def _plan_with_tables(
     except NotDistributableError as error:
         notes.append(f"the query runs in one task, because it has {error}")
         if sort_count := max(map(count_full_sorts, compiled.plans)):
-            plan, engine, compiled = _replan_for_sorts(job, plan, sort_count, next(folders))
-        if job.functions:  # functions can be serialized only as part of a plan
-            plan = replace(plan, logical=_serialize_logical_plans(engine, compiled))
-    if compiled.passed_columns:
-        plan = replace(plan, schema=with_meanings(plan.schema, compiled.passed_columns))
+            plan = with_room_for_sorts(plan, job.memory, sort_count)  # the result keeps its types
+            engine, compiled = _compile(job, list(plan.tables.values()), next(folders))
+            plan = replace(plan, script=compiled.script, faults=compiled.faults)
+        if job.functions:
+            numbers = range(len(compiled.frames))
+            plan = replace(plan, logical=tuple(compiled.logical_plan(n, engine) for n in numbers))
+    if findings.passed_columns:
+        plan = replace(plan, schema=with_meanings(plan.schema, findings.passed_columns))
     if job.writes_files:
         # This raises if the result cannot be written with the job's output options.
         result_layout(job.spec, empty_batch(physical_schema(plan.schema, ())))
@@ -369,21 +364,6 @@ def _plan_with_tables(
         _compile(replace(job, text=ordered), tables, next(folders))  # refuses a doubtful key
     partitions = job.partitions or partition_count(plan, pruner, engine.memory, job.spec.cores)
     return replace(plan, partitions=partitions, notes=tuple(notes)), engine
-
-
-def _replan_for_sorts(
-    job: SqlJob, plan: QueryPlan, sort_count: int, folder: Path
-) -> tuple[QueryPlan, Engine, Compiled]:
-    """Change a plan for one task so that its sorts can spill. The result keeps its types."""
-    plan = with_room_for_sorts(plan, job.memory, sort_count)
-    engine, compiled = _compile(job, list(plan.tables.values()), folder)
-    plan = replace(plan, script=compiled.script, faults=compiled.faults)
-    return plan, engine, compiled
-
-
-def _serialize_logical_plans(engine: Engine, compiled: Compiled) -> tuple[bytes, ...]:
-    with engine_errors("cannot send the query and its functions to a worker"):
-        return tuple(frame.logical_plan().to_bytes(engine.context) for frame in compiled.frames)
 
 
 def _distribute(

@@ -10,8 +10,6 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from laminar.errors import QueryError
-
 _TOKEN: Final = re.compile(
     r"""--[^\n]*|/\*.*?\*/|'(?:[^']|'')*'|"(?:[^"]|"")*"|\w+|<>|!=|<=|>=|\|\||::|\S""", re.DOTALL
 )
@@ -74,13 +72,6 @@ def with_position(query: str, reason: str, planning_error_of: Callable[[str], st
     if len(candidates) > len(listed):
         positions += " or later"
     return f"{positions}: {reason}"
-
-
-def refuse_explain(query: str) -> None:
-    """Raise :class:`~laminar.errors.QueryError` for ``EXPLAIN``, whose plan has no stages."""
-    words = (token[0] for token in _TOKEN.finditer(query) if not token[0].startswith(("--", "/*")))
-    if next(words, "").lower() == "explain":
-        raise QueryError("invalid query: EXPLAIN can only start the last statement of a query")
 
 
 def _candidate_tokens(query: str, reason: str) -> list[re.Match[str]]:

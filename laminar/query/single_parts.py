@@ -7,22 +7,17 @@ The task plans that *part* again, from its text, as it would a whole query: see
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Any, Final
 
 import pyarrow as pa
 
-from laminar.batch.protocol import Output
-from laminar.batch.scheduling.stages import Input
-from laminar.io.schema import pack_schema
 from laminar.query.compiling import Compiled
 from laminar.query.distribution.cutting import spread
 from laminar.query.distribution.filters.indexes import has_only_safe_predicates
-from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine, engine_partitions
-from laminar.query.engine_errors import engine_errors
 from laminar.query.inputs.store import TABLES_FOLDER, number_in_path
 from laminar.query.job import QueryPlan
 from laminar.query.memory import Memory
@@ -32,7 +27,6 @@ from laminar.query.plan.fields import Kind
 from laminar.query.plan.operators import Exchange, Operator
 from laminar.query.plan.protobuf import Message
 from laminar.query.script import Script, shared_name
-from laminar.query.worker.feeds import Fetch
 
 _FULL_SORT: Final = re.compile(r"^ *SortExec: expr=", re.MULTILINE)
 """Matches a sort in DataFusion's display of a plan, but not a top-k: ``SortExec: TopK``."""
@@ -88,10 +82,7 @@ def single_part(
     if sort_count := count_full_sorts(compiled.plans[number]):
         part = with_room_for_sorts(part, engine.memory, sort_count)
     if any(name.lower() in script.text.lower() for name in functions):
-        # Functions can be serialized only as part of a plan.
-        with engine_errors("cannot send the query and its functions to a worker"):
-            logical = compiled.frames[number].logical_plan().to_bytes(engine.context)
-        part = replace(part, logical=(logical,))
+        part = replace(part, logical=(compiled.logical_plan(number, engine),))
     return part
 
 
@@ -112,17 +103,3 @@ def with_room_for_sorts(plan: QueryPlan, memory: Memory, sort_count: int) -> Que
     batch_rows = replace(memory, sorts_per_thread=sorts_per_thread).batch_rows(row_bytes)
     batch_rows = min(batch_rows, plan.batch_rows)
     return replace(plan, tables=tables, batch_rows=batch_rows, sorts_per_thread=sorts_per_thread)
-
-
-def shared_fetches(
-    plan: QueryPlan,
-    stage: Stage,
-    outputs: Mapping[int, Sequence[Output]],
-    round_numbers: Mapping[int, int],
-) -> tuple[Fetch, ...]:
-    """Build a feed for each earlier shared query that the only task of ``stage`` reads."""
-    fetches = []
-    for number, read in plan.shared_reads(stage).items():
-        source = Input(round_numbers.get(read.stage, read.stage), range(len(outputs[read.stage])))
-        fetches.append(Fetch(str(number), source, None, pack_schema(read.schema), batch_bytes=0))
-    return tuple(fetches)

@@ -10,6 +10,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import starmap
 from typing import Final
 
 from laminar.batch.driver.stage import Stage as TaskStage
@@ -20,6 +21,7 @@ from laminar.batch.request.sizing import PARTITIONS_MAX
 from laminar.batch.scheduling import task_sizes
 from laminar.batch.scheduling.stages import Input, StageSpec, TaskSpec
 from laminar.io.memory_budget import MIB
+from laminar.io.schema import pack_schema
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.distribution.steps import Stage
 from laminar.query.engine import Engine
@@ -28,7 +30,6 @@ from laminar.query.memory import WIDE_ROW_BYTES
 from laminar.query.plan import building
 from laminar.query.plan import operators as ops
 from laminar.query.plan.operators import Plan
-from laminar.query.single_parts import shared_fetches
 from laminar.query.tasks.batch_sizes import long_batch_rows, may_have_wide_rows
 from laminar.query.tasks.builder import TaskBuilder
 from laminar.query.worker.bloom import word_count
@@ -152,7 +153,7 @@ class StageBuilder:
         self, stage: Stage, round_plan: QueryPlan, calls_functions: bool
     ) -> tuple[list[BoundPlan], list[Task]]:
         if stage.plan is None:
-            feeds = shared_fetches(self.plan, stage, self.outputs, self.round_numbers)
+            feeds = tuple(starmap(self._shared_fetch, self.plan.shared_reads(stage).items()))
             return [], [Task(plan=0, partition=None, feeds=feeds, size_bytes=0)]
         # A function may be slow on few rows.
         task_bytes_min = 0 if calls_functions else task_sizes.task_bytes_min(self.cores)
@@ -168,6 +169,12 @@ class StageBuilder:
             self.round_numbers,
         )
         return builder.tasks(stage.plan)
+
+    def _shared_fetch(self, number: int, read: ops.Read) -> Fetch:
+        """The feed with all rows of an earlier shared query."""
+        tasks = range(len(self.outputs[read.stage]))
+        source = Input(self.round_numbers.get(read.stage, read.stage), tasks)
+        return Fetch(str(number), source, None, pack_schema(read.schema), batch_bytes=0)
 
     def _emission(self, stage: Stage) -> Emission:
         """Decide what the tasks of a stage do with their rows."""
@@ -217,11 +224,7 @@ def called_functions(query: SqlJob, stage_plan: Plan | None) -> list[str]:
     if stage_plan is None or not names:
         return names
     encoded_operators = [operator.message.encode() for operator in ops.walk_operators(stage_plan)]
-    called = []
-    for name in names:
-        if any(name.encode() in operator for operator in encoded_operators):
-            called.append(name)
-    return called
+    return [name for name in names if any(name.encode() in text for text in encoded_operators)]
 
 
 def _plan_for_worker(plan: QueryPlan) -> QueryPlan:
@@ -231,13 +234,9 @@ def _plan_for_worker(plan: QueryPlan) -> QueryPlan:
 
 def _input_portions(task: Task, plans: Sequence[BoundPlan], emission: Emission) -> list[Portion]:
     """The outputs of earlier stages that a task reads: its rows, broadcasts and Bloom filters."""
-    portions = []
-    for feed in task.feeds + (plans[task.plan].shared if plans else ()):
-        if isinstance(feed, Fetch):
-            portions.append(feed.portion)
-    for source, _ in emission.filters:
-        portions.append(Portion(source))
-    return portions
+    feeds = task.feeds + (plans[task.plan].shared if plans else ())
+    portions = [feed.portion for feed in feeds if isinstance(feed, Fetch)]
+    return portions + [Portion(source) for source, _ in emission.filters]
 
 
 def _task_spec(task: Task, portions: Sequence[Portion]) -> TaskSpec:

@@ -133,6 +133,12 @@ def strip_explain(text: str, *, has_out: bool) -> tuple[str, Literal["explain", 
     return stripped, "analyze" if heading["analyze"] else "explain"
 
 
+def refuse_explain(query: str) -> None:
+    """Raise :class:`~laminar.errors.QueryError` for ``EXPLAIN``, whose plan has no stages."""
+    if _EXPLAIN.match(query):
+        raise QueryError("invalid query: EXPLAIN can only start the last statement of a query")
+
+
 def select_all(name: str) -> str:
     """The query for all rows of a table or view."""
     return f"select * from {quoted(name)}"

@@ -64,21 +64,14 @@ def use_stored_partitions(
 
 def _has_partition_files(plan: QueryPlan, files: Mapping[str, Sequence[SourceFile]]) -> bool:
     """Whether the first file of any input is named like that of a partition."""
-    for table in plan.tables.values():
-        table_files = files[table.name]
-        if table_files and partition_of(table_files[0].name) is not None:
-            return True
-    return False
+    first_files = (file for table in plan.tables.values() for file in files[table.name][:1])
+    return any(partition_of(file.name) is not None for file in first_files)
 
 
 def _shuffled_scans(plan: QueryPlan, root: Plan) -> list[tuple[Operator, tuple[str, ...]]]:
     """The scans that are shuffled by their own columns, with those columns; the largest first."""
-    keyed_scans = []
-    for node in ops.walk(root, across=True):
-        if isinstance(node, Exchange):
-            keyed_scan = scanned_key(node)
-            if keyed_scan is not None:
-                keyed_scans.append(keyed_scan)
+    exchanges = (node for node in ops.walk(root, across=True) if isinstance(node, Exchange))
+    keyed_scans = filter(None, map(scanned_key, exchanges))
     return sorted(keyed_scans, key=lambda keyed_scan: -plan.scanned_bytes(keyed_scan[0]))
 
 

@@ -17,8 +17,7 @@ from laminar import CsvOptions, flow
 from laminar.batch.request.options import CallOptions, option_group
 from laminar.errors import ConfigError
 from laminar.flow.step_arguments import micros
-from laminar.query.parameter_values import to_scalar
-from laminar.query.script import Session
+from laminar.query.script import Session, to_scalar
 
 UNIT_NS = {"ns": 1, "us": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
 COUNTS = st.integers(1, 20).map(lambda thousands: thousands * 1000)

@@ -6,6 +6,7 @@ a tensor. Names and types cannot tell: ``1 - label AS label`` has both, but othe
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -41,7 +42,7 @@ def passed_columns(root: Relation, catalog: Catalog) -> dict[int, PassedColumn]:
                 origins[column] = by_table[table.number].get(text)
         elif isinstance(rows, Project):
             for column, value in rows.items:
-                origins[column] = origins.get(_without_parentheses(value))
+                origins[column] = origins.get(value)
         elif isinstance(rows, Union):
             for position, column in enumerate(rows.columns):
                 first, *others = (origins.get(branch.columns[position]) for branch in rows.branches)
@@ -58,7 +59,7 @@ def passed_columns(root: Relation, catalog: Catalog) -> dict[int, PassedColumn]:
     return {position: origin for position, origin in enumerate(found) if origin}
 
 
-def with_meanings(schema: pa.Schema, passed: dict[int, PassedColumn]) -> pa.Schema:
+def with_meanings(schema: pa.Schema, passed: Mapping[int, PassedColumn]) -> pa.Schema:
     """Give the ``passed`` columns of a result their features and extension types."""
     fields = list(schema)
     features = {}
@@ -98,9 +99,3 @@ def _agree(first: PassedColumn | None, second: PassedColumn | None) -> bool:
 def _is_extension(field: pa.Field[Any]) -> bool:
     is_unregistered = tag(field, b"ARROW:extension:name") is not None
     return is_unregistered or isinstance(field.type, pa.BaseExtensionType)
-
-
-def _without_parentheses(value: Expr) -> Expr:
-    while value.op == "NESTED":
-        [value] = value.args
-    return value

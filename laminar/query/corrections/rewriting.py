@@ -34,21 +34,13 @@ from laminar.query.corrections.passed_columns import PassedColumn, passed_column
 from laminar.query.corrections.rules import isolation, sharing, wide_rows
 from laminar.query.corrections.rules.aggregates import calls, many_sums, nested_order, splitting
 from laminar.query.corrections.rules.equality import canonical_keys, comparisons, null_safe_joins
-from laminar.query.corrections.rules.optimizer import (
-    guards,
-    keys,
-    offsets,
-    totals,
-    user_calls,
-    volatility,
-)
+from laminar.query.corrections.rules.optimizer import guards, keys, user_calls, volatility
 from laminar.query.corrections.rules.scalars import (
     casts,
     date_patterns,
     list_nulls,
     literals,
     overflow,
-    replacements,
     simplification,
     strings,
     structs,
@@ -64,7 +56,7 @@ from laminar.query.corrections.rules.times import (
     traversal,
     zones,
 )
-from laminar.query.corrections.rules.windows import frames, large, ranks
+from laminar.query.corrections.rules.windows import functions, large, ranks
 from laminar.query.corrections.rules.windows.limits import limit_windows
 from laminar.query.corrections.struct_fields import narrowed_tables
 from laminar.query.engine import Engine
@@ -75,6 +67,20 @@ Rule: TypeAlias = Callable[[Relation, Catalog], Relation]
 ExpressionRule: TypeAlias = Callable[[Expr, Catalog], Expr]
 
 
+class Findings(NamedTuple):
+    """Facts about a query that hold for both its own text and its rewrite."""
+
+    notes: tuple[str, ...] = ()
+    """The parts of the user's text that are ignored."""
+    declared_types: tuple[pa.DataType | None, ...] = ()
+    """For each column of the result that holds instants without a zone, its type with the zone."""
+    passed_columns: Mapping[int, PassedColumn] = {}
+    row_bytes: float = 0
+    """The estimated size of the query's widest rows; 0 if none is wide."""
+    doubts: Mapping[int, str] = {}
+    """By position, the result's columns that are :mod:`doubtful <laminar.io.read.doubts>`."""
+
+
 class Rewritten(NamedTuple):
     """A query for which DataFusion returns the correct result of the user's query."""
 
@@ -83,20 +89,12 @@ class Rewritten(NamedTuple):
     """The names of the result's columns; None for an expression without an alias."""
     faults: frozenset[Fault]
     """What DataFusion could get wrong in the user's text."""
-    notes: tuple[str, ...]
-    """The parts of the user's text that are ignored."""
-    declared_types: tuple[pa.DataType | None, ...]
-    """For each column of the result that holds instants without a zone, its type with the zone."""
     narrowed_tables: Sequence[tuple[Table, pa.Schema]]
     """The tables for which ``script`` needs only some fields of structs."""
-    passed_columns: dict[int, PassedColumn]
-    row_bytes: float
-    """The estimated size of the query's widest rows; 0 if none is wide."""
-    doubts: Mapping[int, str]
-    """By position, the result's columns that are :mod:`doubtful <laminar.io.read.doubts>`."""
+    findings: Findings
 
 
-def _for_each_expression(rule: ExpressionRule) -> Rule:
+def _for_each_expression(rule: ExpressionRule, *, changes_types: bool = False) -> Rule:
     """Make an operator rule that applies ``rule`` to each select item and condition."""
 
     def correct_operator(rows: Relation, catalog: Catalog) -> Relation:
@@ -106,19 +104,23 @@ def _for_each_expression(rule: ExpressionRule) -> Rule:
         if all(map(is_, corrected, rows.expressions)):
             return rows  # a copy would make the plan above be rebuilt
         values = iter(corrected)
-        return rows.mapped(lambda _: next(values))
+        result = rows.mapped(lambda _: next(values))
+        if changes_types:
+            traversal.update_types(rows, result, catalog)
+        return result
 
     return correct_operator
 
 
-def _for_each_node(*rules: ExpressionRule) -> Rule:
+def _for_each_node(*rules: ExpressionRule, changes_types: bool = False) -> Rule:
     """Make an operator rule that applies ``rules`` to each expression node that has arguments.
 
-    Once a rule has changed a node, the remaining rules skip that node.
+    Once a rule has changed a node, the remaining rules skip that node. No rule gets the call of a
+    user's function, which may have the name of a built-in one.
     """
 
     def correct_node(node: Expr, catalog: Catalog) -> Expr:
-        if not node.args:
+        if not node.args or node.op in catalog.user_functions:
             return node
         for rule in rules:
             corrected = rule(node, catalog)
@@ -129,21 +131,7 @@ def _for_each_node(*rules: ExpressionRule) -> Rule:
     def correct_expression(expression: Expr, catalog: Catalog) -> Expr:
         return expression.mapped(partial(correct_node, catalog=catalog))
 
-    return _for_each_expression(correct_expression)
-
-
-def _with_type_updates(rule: Rule) -> Rule:
-    """Wrap a rule that can change the type of a column, so that the catalog learns the new type."""
-
-    def correct_operator(rows: Relation, catalog: Catalog) -> Relation:
-        corrected = rule(rows, catalog)
-        if isinstance(corrected, Project):
-            for (column, value), old_value in zip(corrected.items, rows.expressions, strict=True):
-                if value != old_value:
-                    catalog.redefine(column, value)
-        return corrected
-
-    return correct_operator
+    return _for_each_expression(correct_expression, changes_types=changes_types)
 
 
 _FIRST_RULES: Final = (limit_windows, large.distribute_large_windows, many_sums.check_sums_together)
@@ -151,12 +139,11 @@ _FIRST_RULES: Final = (limit_windows, large.distribute_large_windows, many_sums.
 
 _TYPE_RULES: Final = (
     overflow.check_recursion_fractions,
-    _with_type_updates(
-        _for_each_node(
-            literals.fold_exactly,
-            arithmetic.keep_hours_added_to_date,
-            unsigned.truncate_integer_division,
-        )
+    _for_each_node(
+        literals.fold_exactly,
+        arithmetic.keep_hours_added_to_date,
+        unsigned.truncate_integer_division,
+        changes_types=True,
     ),
     zones.correct_zones,
 )
@@ -172,7 +159,7 @@ _VALUE_RULES: Final = (
         literals.compare_as_decimals,
         structs.propagate_null_struct,
         strings.correct_pattern_match,
-        replacements.delimit_group_references,
+        strings.delimit_group_references,
         strings.unify_text_types,
         strings.translate_like_escape,
         overflow.check_shift_distance,
@@ -201,7 +188,7 @@ _RULES: Final = (
     canonical_keys.canonicalize_keys,
     nested_order.order_first_lists,
     null_safe_joins.expand_null_safe_keys,
-    frames.replace_unsupported_frames,
+    functions.replace_unsupported_frames,
     # This rule comes last, because any other rule may have repeated an operand.
     volatility.compute_random_values_once,
 )
@@ -213,8 +200,8 @@ _QUERY_RULES: Final = (
     guards.guard_filters,
     guards.guard_projections,
     user_calls.call_functions_once,
-    offsets.replace_offsets,
-    totals.guard_totals,
+    keys.replace_offsets,
+    guards.guard_totals,
     keys.hide_unsafe_keys,
     keys.hide_group_uniqueness,
     isolation.isolate_single_tasks,
@@ -263,26 +250,17 @@ def rewrite(
     except (UncheckedError, RecursionError) as error:
         reason = _TOO_DEEP if isinstance(error, RecursionError) else str(error)
         raise UncheckedError(reason, frozenset(catalog.faults)) from error
-    names = [entry.name for entry in entries]
     script = Script(
         result_text,
         shared=tuple(shared_texts),
         ranked=ranks.positions_of(ranks.RankedRanges, shared_relations),
         counted=ranks.positions_of(ranks.CountedRanges, shared_relations),
     )
+    names = [entry.name for entry in entries]
     declared_types = tuple(map(catalog.declared_types.get, root.columns))
     notes = tuple(dict.fromkeys(catalog.notes))
-    return Rewritten(
-        script,
-        names,
-        frozenset(catalog.faults),
-        notes,
-        declared_types,
-        narrowed,
-        passed,
-        widths.row_bytes,
-        doubts,
-    )
+    findings = Findings(notes, declared_types, passed, widths.row_bytes, doubts)
+    return Rewritten(script, names, frozenset(catalog.faults), narrowed, findings)
 
 
 def _apply_rules(rules: Sequence[Rule], root: Relation, catalog: Catalog) -> Relation:

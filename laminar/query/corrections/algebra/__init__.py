@@ -3,7 +3,7 @@
 Every column is an object with its own identity, so a rule can move an expression to another
 operator without changing which columns the expression refers to.
 
-- ``expressions``: scalar expressions, columns and subqueries
+- ``expressions``: scalar expressions, columns and subqueries, and their lineage
 - ``calls``: sort keys, and calls of aggregates and window functions
 - ``relations``: the operators, and the functions that build and traverse plans
 - ``catalog``: the tables and functions that a query can use, and the types of expressions

@@ -20,6 +20,8 @@ SUMS: Final = ("sum", "avg", "mean")
 """The aggregates that add up their values."""
 IDEMPOTENT: Final = ("min", "max", "bool_and", "bool_or", "bit_and", "bit_or")
 """The aggregates whose result a repeated value does not change."""
+RUNNING_ROWS: Final = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
+"""The frame for ranks, because the default one, with ``RANGE``, refuses some types of key."""
 _COUNTS: Final = ("count", "approx_distinct", "regr_count")
 _RANGE_WITHOUT_OFFSET: Final = re.compile(r"RANGE( (BETWEEN|AND) (UNBOUNDED \w+|CURRENT ROW)){2}")
 
@@ -37,6 +39,10 @@ class Key(NamedTuple):
         order = "DESC" if self.descending else "ASC"
         nulls = "FIRST" if self.nulls_first else "LAST"
         return f"{order} NULLS {nulls}"
+
+    def reversed(self) -> Key:
+        """Return the key that sorts in the opposite order."""
+        return Key(self.value, not self.descending, not self.nulls_first)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,11 +97,17 @@ class Call:
         # The holes of the template are numbered in this order.
         operands = [self.condition, *self.args, *sort_values, *self.partition]
         order_start = 1 + len(self.args)
-        partition_start = order_start + len(self.order)
+        keys = [f"{ex.hole(n)} {key.direction}" for n, key in enumerate(self.order, order_start)]
+        order_by = f" ORDER BY {', '.join(keys)}" if keys else ""
+        partition = ex.holes(self.partition, start=order_start + len(keys))
+        partition_by = f"PARTITION BY {partition}" if partition else ""
 
         name = ex.escaped(self.name)
-        arguments = self._arguments_template(start=1)
-        order_by = self._order_by_template(order_start)
+        arguments = self.conversion.format(ex.holes(self.args, start=1))
+        if not arguments and self.name == "count":
+            arguments = "*"
+        if self.distinct:
+            arguments = f"DISTINCT {arguments}"
         if self.within_group:
             template = f"{name}({arguments}) WITHIN GROUP ({order_by})"
         elif self.frame is None:
@@ -107,7 +119,6 @@ class Call:
         if self.ignore_nulls:
             template += " IGNORE NULLS"
         if self.frame is not None:
-            partition_by = self._partition_by_template(partition_start)
             template += f" OVER ({partition_by}{order_by} {ex.escaped(self.frame)})"
         return Expr(self.name, template, operands)
 
@@ -119,30 +130,17 @@ class Call:
             origin = replace(self, order=(), partition=(), frame="")
         return Column(self.name, origin.expression), self
 
-    def _arguments_template(self, start: int) -> str:
-        arguments = self.conversion.format(ex.holes(self.args, start=start))
-        if not arguments and self.name == "count":
-            arguments = "*"
-        if self.distinct:
-            return f"DISTINCT {arguments}"
-        return arguments
-
-    def _order_by_template(self, start: int) -> str:
-        if not self.order:
-            return ""
-        keys = [f"{ex.hole(index)} {key.direction}" for index, key in enumerate(self.order, start)]
-        return " ORDER BY " + ", ".join(keys)
-
-    def _partition_by_template(self, start: int) -> str:
-        if not self.partition:
-            return ""
-        return "PARTITION BY " + ex.holes(self.partition, start=start)
-
 
 Calls: TypeAlias = tuple[tuple[Column, Call], ...]
 """The calls of an operator, each with the column of its result."""
 Compute: TypeAlias = Callable[[Call], Expr]
 """A function that adds a call to an operator, and returns the column of the call's result."""
+
+
+def add_call(columns: dict[Call, Column], call: Call) -> Column:
+    """Record a call with the column of its result, and return that. Equal calls share a column."""
+    column, _ = call.with_result_column()
+    return columns.setdefault(call, column)
 
 
 def without_repetitions(keys: Iterable[Key]) -> tuple[Key, ...]:

@@ -51,7 +51,6 @@ _PROBE_TABLE: Final = '"types of the query"'
 
 @contextmanager
 def _unchecked_errors() -> Iterator[None]:
-    """Raise any error of DataFusion as :class:`UncheckedError`."""
     try:
         yield
     except Exception as error:

@@ -166,6 +166,37 @@ def definition_of(value: Expr) -> Expr:
     return value
 
 
+def lineage(value: Expr) -> list[Expr]:
+    """Return ``value`` and all expressions that it is computed from, in no particular order.
+
+    In ``SELECT b * 2 FROM (SELECT -a AS b FROM t)``, the lineage of ``b * 2`` also has ``b``,
+    ``2``, ``-a`` and ``a``.
+    """
+    seen = {value}
+    pending = [value]
+    while pending:
+        node = pending.pop()
+        sources = list(node.args)
+        if isinstance(node, Column) and isinstance(node.origin, Expr):
+            sources.append(node.origin)
+        elif isinstance(node, Subquery) and node.kind == "scalar":
+            sources += node.relation.columns
+        unseen = set(sources) - seen
+        pending += unseen
+        seen |= unseen
+    return list(seen)
+
+
+def lineage_columns(value: Expr) -> set[Column]:
+    """Return the columns in the lineage of ``value``."""
+    return {node for node in lineage(value) if isinstance(node, Column)}
+
+
+def is_source_column(node: Expr) -> bool:
+    """Whether ``node`` is a column that no expression of the query defines, such as a table's."""
+    return isinstance(node, Column) and not isinstance(node.origin, Expr)
+
+
 def columns_in(values: Iterable[Expr]) -> set[Column]:
     """Return the columns that any of ``values`` reads."""
     return {column for value in values for column in value.columns}
@@ -332,6 +363,11 @@ def all_of(conditions: Iterable[Expr]) -> Expr:
     if not parts:
         return TRUE
     return chain("AND", parts)
+
+
+def unless_null(operands: Iterable[Expr], result: Expr) -> Expr:
+    """Build a ``CASE`` that is null if any of ``operands`` is, and otherwise ``result``."""
+    return case(all_of(postfix("IS NOT NULL", operand) for operand in operands), result)
 
 
 def null_safe_equal(left: Iterable[Expr], right: Iterable[Expr]) -> Expr:

@@ -13,6 +13,7 @@ that is read twice, such as a CTE, is one object with two parents.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -20,13 +21,14 @@ from itertools import chain
 from typing import Final, Literal, Self, TypeAlias, TypeVar
 
 from laminar.query.corrections.algebra import expressions as ex
-from laminar.query.corrections.algebra.calls import Call, Calls, Change, Key
+from laminar.query.corrections.algebra.calls import RUNNING_ROWS, Call, Calls, Change, Key
 from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, Subquery
 
 # --- Operators ---
 
 JoinKind: TypeAlias = Literal["inner", "left", "right", "full", "semi", "anti"]
 R = TypeVar("R", bound="Relation")
+C = TypeVar("C", bound="CallOperator")
 
 
 class Relation:
@@ -171,7 +173,7 @@ class CallOperator(Unary):
     Invariant: every expression within a call is a constant or a column of the input.
     """
 
-    calls: Calls
+    calls: Calls = ()
 
     @property
     def call_columns(self) -> list[Column]:
@@ -290,10 +292,7 @@ class Union(Relation):
 
     @property
     def expressions(self) -> list[Expr]:
-        branch_columns: list[Expr] = []
-        for branch in self.branches:
-            branch_columns += branch.columns
-        return branch_columns
+        return [column for _, column in self.items]
 
     def with_inputs(self, *inputs: Relation) -> Self:
         return replace(self, branches=inputs)
@@ -363,83 +362,74 @@ def filtered(rows: Relation, conditions: Iterable[Expr]) -> Relation:
     return Filter(rows, condition)
 
 
-def with_arguments(rows: Relation, calls: Iterable[tuple[Column, Call]]) -> tuple[Relation, Calls]:
-    """Move the expressions within calls to a projection, as :class:`CallOperator` requires.
+def with_calls(operator: C, calls: Iterable[tuple[Column, Call]]) -> C:
+    """Copy an aggregation or a window with other calls, which may contain any expressions.
 
-    For ``sum(a * b)``, returns ``rows`` with a new column ``a * b AS x``, and the call ``sum(x)``.
+    These move to a projection: ``sum(a * b)`` becomes ``sum(x)`` over ``a * b AS x``.
     """
     calls = list(calls)
-    operands = []
-    for _, call in calls:
-        for operand in call.expression.args:
-            if not operand.is_constant:
-                operands.append(operand)
-    rows, columns = append_columns(rows, operands)
+    operands = [arg for _, call in calls for arg in call.expression.args if not arg.is_constant]
+    rows, columns = append_columns(operator.input, operands)
     column_by_operand = dict(zip(operands, columns, strict=True))
 
     def to_column(operand: Expr) -> Expr:
         return column_by_operand.get(operand, operand)
 
-    return rows, tuple((column, call.mapped(to_column)) for column, call in calls)
+    plain_calls = tuple((column, call.mapped(to_column)) for column, call in calls)
+    return replace(operator, input=rows, calls=plain_calls)
 
 
 def aggregated(
     rows: Relation, calls: Iterable[tuple[Column, Call]], keys: Iterable[Column] = ()
 ) -> Aggregate:
     """Group ``rows`` by ``keys`` and compute ``calls``, which may contain any expressions."""
-    rows, calls_on_columns = with_arguments(rows, calls)
-    return Aggregate(rows, calls_on_columns, tuple(keys))
+    return with_calls(Aggregate(rows, keys=tuple(keys)), calls)
 
 
 def regrouped(rows: Aggregate, values: Iterable[Expr]) -> tuple[Aggregate, dict[Column, Column]]:
     """Copy an aggregation with another value for each key, and map each old key to the new one."""
     below, columns = append_columns(rows.input, values)
     keys = dict(zip(rows.keys, columns, strict=True))
-
-    def use_new_keys(value: Expr) -> Expr:
-        return value.replaced(keys)
-
-    calls = []
+    calls = dict(rows.calls)
     for column, call in rows.calls:
         if call.name == "grouping":  # its arguments must be grouping keys
-            calls.append((column, call.mapped(use_new_keys)))
-        else:
-            calls.append((column, call))
-    grouping_sets = []
-    for grouping_set in rows.sets:
-        grouping_sets.append(tuple(keys[key] for key in grouping_set))
-    return Aggregate(below, tuple(calls), tuple(keys.values()), tuple(grouping_sets)), keys
+            calls[column] = call.mapped(lambda value: value.replaced(keys))
+    sets = tuple(tuple(keys[key] for key in grouping_set) for grouping_set in rows.sets)
+    return Aggregate(below, tuple(calls.items()), tuple(keys.values()), sets), keys
 
 
 def resorted(rows: Sort, values: Iterable[Expr]) -> Relation:
     """Copy a sort with another value for each key. The directions and output columns stay."""
     sort_input, columns = append_columns(rows.input, values)
-    keys = []
-    for key, column in zip(rows.keys, columns, strict=True):
-        keys.append(key._replace(value=column))
-    sort = replace(rows, input=sort_input, keys=tuple(keys))
-    return selected(sort, rows.columns)
+    keys = (key._replace(value=column) for key, column in zip(rows.keys, columns, strict=True))
+    return selected(replace(rows, input=sort_input, keys=tuple(keys)), rows.columns)
 
 
 def append_row_number(
     rows: Relation, partition: Iterable[Expr], order: Iterable[Key] = ()
 ) -> tuple[Relation, Column]:
     """Append ``row_number()`` over a window, and return the relation and the new column."""
-    frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"  # RANGE refuses some types of key
-    call = Call("row_number", order=tuple(order), partition=tuple(partition), frame=frame)
-    row_number, _ = call.with_result_column()
-    rows, calls = with_arguments(rows, [(row_number, call)])
-    return Window(rows, calls), row_number
+    call = Call("row_number", order=tuple(order), partition=tuple(partition), frame=RUNNING_ROWS)
+    window = with_calls(Window(rows), [call.with_result_column()])
+    return window, window.columns[-1]
 
 
 def union(branches: Sequence[Relation]) -> Union:
     """Build the ``UNION ALL`` of ``branches``, with new output columns."""
-    branch_columns = [branch.columns for branch in branches]
     outputs = []
-    for columns in zip(*branch_columns, strict=True):
+    for columns in zip(*(branch.columns for branch in branches), strict=True):
         # The call is not SQL: from it, the catalog infers the common type of the branches.
         outputs.append(Column(columns[0].name, ex.call("UNION", *columns)))
     return Union(tuple(branches), tuple(outputs))
+
+
+def converted_branches(branches: Sequence[Relation], convert: Change) -> Sequence[Relation]:
+    """Let ``convert`` change each column of a union, which it gets as a node ``UNION(…)``."""
+    by_column = list(zip(*(branch.columns for branch in branches), strict=True))
+    converted = [convert(ex.call("UNION", *columns)).args for columns in by_column]
+    if converted == by_column:
+        return branches
+    return list(map(renamed, branches, zip(*converted, strict=True)))
 
 
 # --- Traversing plans ---
@@ -448,6 +438,15 @@ def union(branches: Sequence[Relation]) -> Union:
 def walk(root: Relation) -> Iterator[Relation]:
     """Yield each relation of a plan once, children first, including those of subqueries."""
     return chain(root.descendants, [root])
+
+
+def readers_of(root: Relation) -> dict[Relation, list[Relation]]:
+    """Map each relation of a plan to the operators that read it, once for each reference."""
+    readers = defaultdict(list)
+    for parent in walk(root):
+        for child in parent.below:
+            readers[child].append(parent)
+    return readers
 
 
 def _children_first(root: Relation) -> Iterator[Relation]:
@@ -483,9 +482,6 @@ def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) ->
             return Subquery(node.kind, rewritten[node.relation], node.args, node.comparison)
         return node
 
-    def update_subqueries(value: Expr) -> Expr:
-        return value.mapped(update_subquery)
-
     for original in walk(root):
         rows = original
         if not changed.isdisjoint(original.below):
@@ -493,7 +489,7 @@ def rebuilt(root: Relation, change: Callable[[Relation, Relation], Relation]) ->
             rows = original.with_inputs(*new_inputs)
             has_subqueries = len(original.below) > len(new_inputs)
             if has_subqueries:
-                rows = rows.mapped(update_subqueries)
+                rows = rows.mapped(lambda value: value.mapped(update_subquery))
         rewritten[original] = change(original, rows)
         if rewritten[original] is not original:
             changed.add(original)

@@ -17,8 +17,7 @@ The syntax tree:
 
 Names:
 
-- ``scopes``: resolves the names of columns, views and CTEs
-- ``aliases``: chooses between a column and an alias of the same name
+- ``scopes``: resolves the names of columns, aliases, views and CTEs
 
 Queries, from the outside in:
 
@@ -32,7 +31,7 @@ Queries, from the outside in:
 Expressions:
 
 - ``scalars``: names, literals, operators, casts and subqueries
-- ``times``: the types of timestamps
+- ``conversions``: the conversions that DataFusion lacks, and the types of timestamps
 - ``functions``: function calls
 - ``calls``: the clauses of aggregates and window functions
 """

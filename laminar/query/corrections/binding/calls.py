@@ -14,10 +14,9 @@ from functools import partial
 from typing import Final
 
 from laminar.query.corrections.algebra import expressions as ex
-from laminar.query.corrections.algebra.calls import Call, Key
+from laminar.query.corrections.algebra.calls import Call, Key, add_call
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.binding.aliases import disambiguate
-from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope
+from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope, disambiguate
 from laminar.query.corrections.binding.syntax import (
     Node,
     keywords,
@@ -83,8 +82,7 @@ def bind_call(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Ex
         owner = _find_aggregating_scope(call, scope)
     if owner.calls is None:
         raise UncheckedError(f"{name} in a clause that allows no aggregate or window")
-    new_column, _ = call.with_result_column()
-    return owner.calls.setdefault(call, new_column)  # equal calls share a column
+    return add_call(owner.calls, call)
 
 
 def sort_key(node: Node, value: Expr) -> Key:
@@ -274,10 +272,8 @@ def _bind_window(call: Call, over: Node, scope: Scope, bind: ExpressionBinder) -
     partition = tuple(bind(node, scope) for node in window["partition_by"])
     if window["window_frame"] is not None:
         frame = _frame_text(window["window_frame"], scope, bind)
-    elif order:
-        frame = DEFAULT_FRAME
     else:
-        frame = ""
+        frame = DEFAULT_FRAME if order else ""
     call = replace(call, order=order, partition=partition, frame=frame)
     return call.mapped(partial(disambiguate, column_contexts=scope.group_keys))
 

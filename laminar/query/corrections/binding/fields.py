@@ -230,13 +230,5 @@ def _is_hint(option: Node) -> bool:
 
 def _refuse_field(field: str, locations: list[Node]) -> None:
     """Refuse a field, and point the error at the first of ``locations`` that has a position."""
-    if field in _REFUSED_FIELDS:
-        construct, remedy = _REFUSED_FIELDS[field]
-    else:
-        construct = field.replace("_", " ").upper()
-        remedy = "remove it"
-    reason = f"{construct} is not supported: {remedy}"
-    for location in locations:
-        if position(location) is not None:
-            refuse(location, reason)
-    refuse(None, reason)
+    construct, remedy = _REFUSED_FIELDS.get(field, (field.replace("_", " ").upper(), "remove it"))
+    refuse(next(filter(position, locations), None), f"{construct} is not supported: {remedy}")

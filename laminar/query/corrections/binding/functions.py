@@ -16,9 +16,9 @@ from laminar.io.nested import is_list, map_children, map_fields, walk
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
-from laminar.query.corrections.binding import macros, syntax, times
+from laminar.query.corrections.binding import macros, syntax
 from laminar.query.corrections.binding.calls import bind_call
-from laminar.query.corrections.binding.conversions import with_conversions
+from laminar.query.corrections.binding.conversions import with_conversions, with_typed_literals
 from laminar.query.corrections.binding.scopes import ExpressionBinder, Scope
 from laminar.query.corrections.binding.syntax import Node, refuse, variant
 from laminar.query.corrections.faults import Fault, UncheckedError
@@ -30,6 +30,7 @@ _UNSIGNED_FUNCTIONS: Final = (
     *("list_length", "list_ndims", "list_position", "list_indexof"),
 )
 _DATE_MACROS: Final = ("date", "date_add", "date_sub")
+_NO_AGGREGATE: Final = "is no aggregate, so it takes no DISTINCT, FILTER, ORDER BY or OVER"
 
 
 def bind_function(body: Node, scope: Scope, bind: ExpressionBinder) -> Expr:
@@ -76,7 +77,7 @@ def _is_macro(name: str, body: Node, catalog: Catalog) -> bool:
 
 def _bind_macro(name: str, body: Node, scope: Scope, bind: ExpressionBinder) -> Expr:
     if name not in macros.AGGREGATES and _has_aggregate_clause(body):
-        _refuse_aggregate_clause(name, body)
+        refuse(body, f"{name} {_NO_AGGREGATE}")
     value = bind(macros.expand(name, body), scope)
     if name in _DATE_MACROS and is_number(scope.catalog.type_of(value.args[0])):
         refuse(
@@ -90,21 +91,19 @@ def _bind_scalar_function(name: str, body: Node, scope: Scope, bind: ExpressionB
     if _has_aggregate_clause(body):
         if name not in scope.catalog.scalars:
             raise UncheckedError(f"Invalid function '{name}'")
-        _refuse_aggregate_clause(name, body)
+        refuse(body, f"{name} {_NO_AGGREGATE}")
     call = syntax.bind_as_template(name, {"Function": body}, partial(bind, scope=scope))
     if name in scope.catalog.user_functions:
         return _adapt_user_function(call, scope.catalog)
     call = with_conversions(call, scope.catalog)
     if name == "coalesce":
-        return times.with_typed_literals(call, scope.catalog)
+        return with_typed_literals(call, scope.catalog)
 
     arguments_kind, argument_list = variant(body["args"])
     has_empty_parentheses = arguments_kind == "List" and not argument_list["args"]
     if has_empty_parentheses:
-        if name == "input_file_name":
-            return _bind_input_file_name(body, scope)
-        if name == "file_row_index":
-            return _bind_file_row_index(scope)
+        if name in ("input_file_name", "file_row_index"):
+            return _bind_file_function(name, body, scope)
         if name in _VOLATILE_FUNCTIONS:
             return ex.volatile(call)
     return call
@@ -115,10 +114,6 @@ def _has_aggregate_clause(body: Node) -> bool:
     if kind == "List" and (argument_list["duplicate_treatment"] or argument_list["clauses"]):
         return True
     return any(body[clause] for clause in ("filter", "null_treatment", "within_group", "over"))
-
-
-def _refuse_aggregate_clause(name: str, body: Node) -> None:
-    refuse(body, f"{name} is no aggregate, so it takes no DISTINCT, FILTER, ORDER BY or OVER")
 
 
 def _adapt_user_function(call: Expr, catalog: Catalog) -> Expr:
@@ -157,8 +152,8 @@ def _restore_unsigned(value: Expr) -> Expr:
     return value
 
 
-def _bind_input_file_name(body: Node, scope: Scope) -> Expr:
-    """Bind ``input_file_name()`` to the hidden column in which a scan provides the user's path.
+def _bind_file_function(name: str, body: Node, scope: Scope) -> Expr:
+    """Bind ``input_file_name()`` or ``file_row_index()`` to the hidden column of a scan.
 
     DataFusion returns the path within its object store, such as ``data/0.parquet`` instead of
     ``/data/0.parquet``::
@@ -166,22 +161,9 @@ def _bind_input_file_name(body: Node, scope: Scope) -> Expr:
         before: SELECT input_file_name() FROM t
         after:  SELECT <the hidden column> FROM t
     """
-    columns = _hidden_columns("input_file_name", scope)
+    columns = [entry.value for entry in scope.entries if entry.is_hidden and entry.name == name]
     if len(columns) != 1:
-        refuse(
-            body, "select input_file_name() from one input, in a subquery that has no other table"
-        )
-    scope.catalog.faults.add(Fault.FILE_NAME)
+        refuse(body, f"select {name}() from one input, in a subquery that has no other table")
+    if name == "input_file_name":
+        scope.catalog.faults.add(Fault.FILE_NAME)
     return columns[0]
-
-
-def _bind_file_row_index(scope: Scope) -> Expr:
-    columns = _hidden_columns("file_row_index", scope)
-    if len(columns) != 1:
-        raise UncheckedError("file_row_index() outside a query on one input")
-    return columns[0]
-
-
-def _hidden_columns(function: str, scope: Scope) -> list[Expr]:
-    """Return the column with the value of a file function, for each input table in ``FROM``."""
-    return [entry.value for entry in scope.entries if entry.is_hidden and entry.name == function]

@@ -34,8 +34,7 @@ def bind_group_by(group_by: Node, scope: Scope) -> list[GroupingSet] | None:
     """Return the grouping sets of a ``SELECT``, or None if it has no ``GROUP BY``."""
     kind, body = variant(group_by)
     if kind == "All":
-        modifiers = body
-        if modifiers:
+        if body:  # its modifiers
             refuse(group_by, _UNSUPPORTED_MODIFIER)
         return [_keys_of_group_by_all(scope)]
 
@@ -53,13 +52,8 @@ def bind_group_by(group_by: Node, scope: Scope) -> list[GroupingSet] | None:
 
 def _keys_of_group_by_all(scope: Scope) -> GroupingSet:
     """Return the select items that contain neither an aggregate nor a window function."""
-    calls = scope.calls or {}
-    call_columns = set(calls.values())
-    keys = []
-    for item in scope.select_items:
-        if call_columns.isdisjoint(item.value.columns):
-            keys.append(item.value)
-    return keys
+    results = set((scope.calls or {}).values())
+    return [item.value for item in scope.select_items if results.isdisjoint(item.value.columns)]
 
 
 def _expand_modifier(modifier: str, key_nodes: Sequence[Node], scope: Scope) -> list[GroupingSet]:
@@ -109,9 +103,7 @@ def _expand_element(element: Node, scope: Scope) -> list[GroupingSet]:
         # The keys of a unit, such as (b, c) in ROLLUP (a, (b, c)), are kept or dropped together.
         units = [_bind_keys(unit, scope) for unit in body]
         return _rollup(units) if kind == "Rollup" else _cube(units)
-    if kind == "Tuple":
-        return [_bind_keys(body, scope)]
-    return [_bind_keys([element], scope)]
+    return [_bind_keys(body if kind == "Tuple" else [element], scope)]
 
 
 def _bind_keys(key_nodes: Sequence[Node], scope: Scope) -> GroupingSet:

@@ -7,7 +7,7 @@ operation, ``VALUES``, another query in parentheses, or a ``SELECT``, which :mod
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -69,8 +69,7 @@ def _flag_macro_calls(statements: Node, catalog: Catalog) -> None:
 
 def bind_query(query: Node, scope: Scope) -> BoundRelation:
     """Bind a query or subquery. ``scope`` has the names of the enclosing queries."""
-    for cte in _ctes_of(query):
-        scope = _define_cte(cte, scope, may_recurse=query["with"]["recursive"])
+    scope = _define_ctes(query, scope)
     query = _with_leading_from(query)
     order_by = _order_by_keys(query)
     if "Select" in query["body"]:
@@ -115,8 +114,11 @@ def _define_view(view: Node, scope: Scope) -> Scope:
         if view["if_not_exists"]:
             return scope
         refuse(view["name"], f"{name} already exists: use another name, or OR REPLACE")
+
     # A view is evaluated for each reference; a materialized one once, as a CTE is.
-    bind_reference: Callable[[], BoundRelation] = partial(_bind_view, name, view, scope)
+    def bind_reference() -> BoundRelation:
+        return apply_alias(bind_query(view["query"], scope), name, view["columns"], scope)
+
     bound = bind_reference()  # checks the view, even if nothing reads it
     if view["materialized"] or _can_share_user_calls(bound.relation, scope.catalog):
         return scope.with_view(name, lambda: bound)
@@ -132,15 +134,8 @@ def _can_share_user_calls(view: Relation, catalog: Catalog) -> bool:
     return not is_random and any(value.has(*catalog.user_functions) for value in values)
 
 
-def _bind_view(name: str, view: Node, scope: Scope) -> BoundRelation:
-    bound = bind_query(view["query"], scope)
-    return apply_alias(bound, name, view["columns"], scope)
-
-
 def _ctes_of(query: Node) -> list[Node]:
-    if not query["with"]:
-        return []
-    return list(query["with"]["cte_tables"])
+    return query["with"]["cte_tables"] if query["with"] else []
 
 
 def _with_leading_from(query: Node) -> Node:
@@ -162,31 +157,32 @@ def _with_leading_from(query: Node) -> Node:
     return {**query, "body": with_sources(query["body"])}
 
 
-def _define_cte(cte: Node, scope: Scope, *, may_recurse: bool) -> Scope:
-    """Bind a CTE once, and return the scope in which its name refers to the result."""
-    name = name_of(cte["alias"]["name"])
-    operation = cte["query"]["body"].get("SetOperation")
-    bound = None
-    if may_recurse and operation and operation["op"] == "Union":
-        bound = _bind_recursive_cte(name, cte, operation, scope)
-    if bound is None:
-        bound = bind_query(cte["query"], scope)
-        bound = apply_alias(bound, name, cte["alias"]["columns"], scope)
-    return scope.with_cte(name, lambda: bound)
+def _define_ctes(query: Node, scope: Scope) -> Scope:
+    """Bind each CTE of a query once, and return the scope in which its name means the result."""
+    for cte in _ctes_of(query):
+        name = name_of(cte["alias"]["name"])
+        operation = cte["query"]["body"].get("SetOperation")
+        bound = None
+        if query["with"]["recursive"] and operation and operation["op"] == "Union":
+            bound = _bind_recursive_cte(name, cte, operation, scope)
+        if bound is None:
+            bound = bind_query(cte["query"], scope)
+            bound = apply_alias(bound, name, cte["alias"]["columns"], scope)
+        scope = scope.with_cte(name, bound)
+    return scope
 
 
 def _bind_recursive_cte(name: str, cte: Node, union: Node, scope: Scope) -> BoundRelation | None:
     """Bind ``anchor UNION recursive_term``, or return None if the CTE does not read itself."""
     query = cte["query"]
-    for inner_cte in _ctes_of(query):
-        scope = _define_cte(inner_cte, scope, may_recurse=query["with"]["recursive"])
+    scope = _define_ctes(query, scope)
     anchor = _bind_body(union["left"], scope)
     anchor_names = [entry.name for entry in anchor.entries]
     anchor = apply_alias(anchor, name, cte["alias"]["columns"], scope)
     anchor_rows = rel.renamed(anchor.relation, anchor.values)
 
     work_table = _create_work_table(anchor_rows, scope.catalog)
-    recursive_scope = scope.with_cte(name, partial(anchor.with_relation, work_table))
+    recursive_scope = scope.with_cte(name, anchor.with_relation(work_table))
     bound_term = _bind_body(union["right"], recursive_scope)
     recursive_term = bound_term.relation
     if work_table not in rel.walk(recursive_term):
@@ -240,28 +236,14 @@ def _bind_set_operation(operation: Node, scope: Scope) -> BoundRelation:
     is_all = quantifier.startswith("All")
     result: Relation
     if operation["op"] == "Union":
-        result = rel.union(_with_common_types(relations, scope.catalog))
+        convert = partial(with_conversions, catalog=scope.catalog)
+        result = rel.union(rel.converted_branches(relations, convert))
         if not is_all:
-            result = _distinct(result)
+            result = rel.Aggregate(result, keys=result.columns)
     else:
         left, right = relations
         result = _intersect_or_except(operation["op"], left, right, scope, is_all=is_all)
     return branches[0].with_relation(result)
-
-
-def _with_common_types(branches: list[Relation], catalog: Catalog) -> list[Relation]:
-    by_column = list(zip(*(branch.columns for branch in branches), strict=True))
-    converted = [
-        with_conversions(ex.call("UNION", *columns), catalog).args for columns in by_column
-    ]
-    if converted == by_column:
-        return branches
-    return list(map(rel.renamed, branches, zip(*converted, strict=True)))
-
-
-def _distinct(rows: Relation) -> Relation:
-    """Remove duplicate rows, by grouping on all columns."""
-    return rel.Aggregate(rows, calls=(), keys=rows.columns)
 
 
 def _set_operands(operation: Node) -> list[Node]:
@@ -279,10 +261,7 @@ def _set_operands(operation: Node) -> list[Node]:
 
 def _align_by_name(branches: Sequence[BoundRelation]) -> list[BoundRelation]:
     """Give all branches of ``UNION BY NAME`` the same columns, with nulls for missing ones."""
-    all_names = []
-    for branch in branches:
-        all_names += [entry.name for entry in branch.entries]
-    names = list(dict.fromkeys(all_names))
+    names = list(dict.fromkeys(entry.name for branch in branches for entry in branch.entries))
     if None in names:
         raise UncheckedError("UNION BY NAME of a column without a name; give it an alias")
     aligned = []
@@ -309,7 +288,7 @@ def _intersect_or_except(
     """
     result_columns = left.columns
     if not is_all:
-        left = _distinct(left)
+        left = rel.Aggregate(left, keys=left.columns)
     # The result keeps its values, but duplicates are counted as they are compared.
     left_keys, right_keys = map(list, comparable_rows(left.columns, right.columns, scope.catalog))
     if is_all:
@@ -369,20 +348,13 @@ def _bind_literal_rows(rows: Sequence[Sequence[Expr]], scope: Scope) -> BoundRel
         casts[index] = present[0]
         columns[index] = tuple(value.args[0] if value.args else value for value in values)
 
-    bound = bind_opaque_source(_values_text(list(zip(*columns, strict=True))), scope)
+    row_texts = [", ".join(value.key for value in row) for row in zip(*columns, strict=True)]
+    bound = bind_opaque_source(f"(VALUES ({'), ('.join(row_texts)}))", scope)
     items: list[Expr] = []
     for index, column in enumerate(bound.relation.columns):
         declare_like(column, columns[index], catalog)
         items.append(casts[index].with_args([column]) if index in casts else column)
     return bound.with_relation(rel.renamed(bound.relation, items)) if casts else bound
-
-
-def _values_text(rows: Sequence[Sequence[Expr]]) -> str:
-    row_texts = []
-    for row in rows:
-        literals = ", ".join(value.key for value in row)
-        row_texts.append(f"({literals})")
-    return f"(VALUES {', '.join(row_texts)})"
 
 
 # --- ORDER BY and LIMIT ---

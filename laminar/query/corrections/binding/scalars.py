@@ -152,10 +152,6 @@ def struct_field(struct: Expr, name: str) -> Expr:
     return ex.call("get_field", struct, ex.string(name))
 
 
-def _bind_identifier(identifier: Node, scope: Scope) -> Expr:
-    return _bind_dotted_name([identifier], scope)
-
-
 def _bind_dotted_name(identifiers: Sequence[Node], scope: Scope) -> Expr:
     value, field_names = scope.resolve(list(map(name_of, identifiers)))
     for name in field_names:
@@ -366,10 +362,6 @@ def cast_to(value: Expr, data_type: Node, scope: Scope, kind: str = "Cast") -> E
     return with_conversions(bound, scope.catalog)
 
 
-def _reject_lambda(_body: Node, _scope: Scope) -> Expr:
-    raise UncheckedError("a lambda function")
-
-
 # --- Subqueries ---
 
 
@@ -430,7 +422,7 @@ def _bind_any_subquery(operand: Node, comparison: str, query: Node, scope: Scope
 
 
 _BINDERS: Final[dict[str, Callable[[Node, Scope], Expr | None]]] = {
-    "Identifier": _bind_identifier,
+    "Identifier": lambda identifier, scope: _bind_dotted_name([identifier], scope),
     "CompoundIdentifier": _bind_dotted_name,
     "CompoundFieldAccess": _bind_access_chain,
     "Nested": bind,
@@ -447,7 +439,6 @@ _BINDERS: Final[dict[str, Callable[[Node, Scope], Expr | None]]] = {
     "Extract": _bind_extract,
     "Cast": _bind_cast,
     "Function": partial(bind_function, bind=bind),
-    "Lambda": _reject_lambda,
     "Subquery": _bind_scalar_subquery,
     "Exists": _bind_exists,
     "InSubquery": _bind_in_subquery,

@@ -2,6 +2,16 @@
 
 Each ``SELECT`` has a :class:`Scope`. A name is looked up among the columns of its ``FROM`` clause,
 then among the aliases of its select list, and then among the columns of the enclosing queries.
+
+After ``SELECT age / 10 AS age``, the name ``age`` can mean either. A sort key that is only the name
+means the alias. ``GROUP BY`` and the arguments of aggregates mean the column. Elsewhere the meaning
+depends on the expression around the name::
+
+    GROUP BY age / 10 HAVING age / 10 > 3    -- the column, because age / 10 is a grouping key
+    GROUP BY age / 10 HAVING age > 3         -- the alias
+
+Such a name is therefore first bound to both meanings, and :func:`disambiguate` chooses once the
+whole expression is bound.
 """
 
 from __future__ import annotations
@@ -16,12 +26,14 @@ from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Relation
-from laminar.query.corrections.binding.aliases import column_or_alias
 from laminar.query.corrections.binding.syntax import SCHEMAS, Node
 from laminar.query.corrections.faults import UncheckedError
 
 _NAME_PARTS_MAX: Final = 4
 """The longest name of a column is ``catalog.schema.table.column``."""
+
+_AMBIGUOUS_OP: Final = "COLUMN OR ALIAS"
+"""A placeholder with both meanings of a name, which compares equal to the column."""
 
 
 class Entry(NamedTuple):
@@ -81,7 +93,7 @@ class Scope:
     select_items: Sequence[Entry] = ()
     """The select list, whose aliases resolve the names that ``entries`` lacks."""
     aliases_can_shadow: bool = False
-    """Whether an alias can win over a column of the same name: see :mod:`.aliases`."""
+    """Whether an alias can win over a column of the same name: see :func:`disambiguate`."""
     group_keys: Collection[Expr] | None = None
     """The expressions of ``GROUP BY``; None if the query does not aggregate."""
     windows: Mapping[str, Node] = field(default_factory=dict)
@@ -96,9 +108,9 @@ class Scope:
         """Create the scope of a nested query whose ``FROM`` clause has ``entries``."""
         return Scope(self.catalog, self.bind_query, self.relations, parent=self, entries=entries)
 
-    def with_cte(self, name: str, bind: Callable[[], BoundRelation]) -> Scope:
+    def with_cte(self, name: str, bound: BoundRelation) -> Scope:
         """Return a copy with a further CTE, which hides the unqualified name of a table or view."""
-        return replace(self, relations={**self.relations, (name,): bind})
+        return replace(self, relations={**self.relations, (name,): lambda: bound})
 
     def with_view(self, name: str, bind: Callable[[], BoundRelation]) -> Scope:
         """Return a copy with a further view, which can be named with or without its schema."""
@@ -139,7 +151,7 @@ class Scope:
             if len(columns) != 1:
                 return alias
             [column] = columns
-            return column_or_alias(column, alias)
+            return Expr(_AMBIGUOUS_OP, "{0}", [column, alias])
         return _unambiguous_value(columns or aliases, name)
 
     def _has_nested_type(self, value: Expr) -> bool:
@@ -173,3 +185,19 @@ def _unambiguous_value(values: set[Expr], name: str) -> Expr | None:
     if len(values) > 1:
         raise UncheckedError(f"the ambiguous name {name}")
     return next(iter(values), None)
+
+
+def disambiguate(value: Expr, column_contexts: Collection[Expr] | None) -> Expr:
+    """Replace each placeholder in ``value`` with either its column or its alias.
+
+    A name means the column within any subexpression that is in ``column_contexts``, and the alias
+    elsewhere. If ``column_contexts`` is None, a name means the column everywhere.
+    """
+    if column_contexts is not None and value in column_contexts:
+        column_contexts = None
+    if value.op == _AMBIGUOUS_OP:
+        column, alias = value.args
+        return column if column_contexts is None else alias
+    if not value.args:
+        return value
+    return value.with_args([disambiguate(argument, column_contexts) for argument in value.args])

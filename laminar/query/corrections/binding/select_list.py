@@ -164,10 +164,7 @@ def _excluded_names(options: Node) -> set[str]:
     identifiers: list[Node] = []
     if options["opt_exclude"]:
         kind, body = variant(options["opt_exclude"])
-        if kind == "Single":
-            identifiers.append(body)
-        else:
-            identifiers.extend(body)
+        identifiers += [body] if kind == "Single" else body
     if options["opt_except"]:
         identifiers.append(options["opt_except"]["first_element"])
         identifiers.extend(options["opt_except"]["additional_elements"])

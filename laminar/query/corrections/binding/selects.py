@@ -19,7 +19,6 @@ from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Key, without_repetitions
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Relation
-from laminar.query.corrections.binding.aliases import disambiguate
 from laminar.query.corrections.binding.calls import sort_key
 from laminar.query.corrections.binding.grouping import (
     GroupingSet,
@@ -28,7 +27,13 @@ from laminar.query.corrections.binding.grouping import (
     distinct_keys,
 )
 from laminar.query.corrections.binding.scalars import bind
-from laminar.query.corrections.binding.scopes import BoundRelation, Entry, Scope, find_unqualified
+from laminar.query.corrections.binding.scopes import (
+    BoundRelation,
+    Entry,
+    Scope,
+    disambiguate,
+    find_unqualified,
+)
 from laminar.query.corrections.binding.select_list import bind_key, bind_select_item
 from laminar.query.corrections.binding.sources import bind_from
 from laminar.query.corrections.binding.syntax import (
@@ -78,7 +83,7 @@ def bind_select(select: Node, order_by: Sequence[Node], outer: Scope) -> BoundRe
     order = [key._replace(value=column_by_value[key.value]) for key in clauses.order]
     if clauses.distinct_kind == "Distinct":
         _check_distinct_order(sort_values, item_values)
-        rows = rel.Aggregate(rows, calls=(), keys=tuple(dict.fromkeys(columns)))
+        rows = rel.Aggregate(rows, keys=tuple(dict.fromkeys(columns)))
     elif clauses.distinct_kind == "On":
         partition = [column_by_value[value] for value in clauses.distinct_on]
         rows = _keep_first_rows(rows, partition, order)
@@ -151,7 +156,7 @@ def _bind_condition(node: Node | None, scope: Scope) -> list[Expr]:
 def _column_contexts_of_keys(distinct_kind: str, scope: Scope) -> Collection[Expr] | None:
     """Return the parts of a sort key in which a name means a column rather than an alias.
 
-    These are the grouping keys or the computed select items: see :func:`.aliases.disambiguate`.
+    These are the grouping keys or the computed select items: see :func:`.scopes.disambiguate`.
     """
     if distinct_kind == "On":
         return scope.group_keys
@@ -241,8 +246,7 @@ def _compute_values(
         if call.frame is not None:
             window_calls.append((column, call.mapped(use_key_columns)))
     if window_calls:
-        rows, calls_on_columns = rel.with_arguments(rows, window_calls)
-        rows = rel.Window(rows, calls_on_columns)
+        rows = rel.with_calls(rel.Window(rows), window_calls)
     rows = rel.filtered(rows, map(use_key_columns, clauses.qualify))
     return rel.append_columns(rows, map(use_key_columns, values))
 

@@ -21,8 +21,11 @@ from laminar.query.corrections.algebra.calls import Key
 from laminar.query.corrections.algebra.expressions import Column, Expr, quoted
 from laminar.query.corrections.algebra.instants import declare_like
 from laminar.query.corrections.algebra.relations import Join, JoinKind, Relation, Source
-from laminar.query.corrections.binding import times
-from laminar.query.corrections.binding.conversions import with_conversions
+from laminar.query.corrections.binding.conversions import (
+    as_series_bound,
+    stored_field,
+    with_conversions,
+)
 from laminar.query.corrections.binding.scalars import bind, bind_all, cast_to
 from laminar.query.corrections.binding.scopes import BoundRelation, Entry, Scope, find_unqualified
 from laminar.query.corrections.binding.syntax import (
@@ -223,7 +226,7 @@ def _bind_table_name(name_parts: tuple[str, ...], scope: Scope) -> BoundRelation
 
 def _bind_scan(table: Table, scope: Scope) -> BoundRelation:
     """Bind an input table, with a hidden column for each file function that the query mentions."""
-    fields = [times.stored_field(table.name, field, scope.catalog) for field in table.schema]
+    fields = [stored_field(table.name, field, scope.catalog) for field in table.schema]
     entries = [Entry(None, column.name, column) for column, _ in fields]
     file_functions = {
         "input_file_name": (Column("file", pa.string()), quoted(FILE_COLUMN)),
@@ -255,7 +258,7 @@ def _bind_table_function(body: Node, scope: Scope) -> BoundRelation:
         raise UncheckedError("a table function whose arguments are not constant")
     name = names_of(body["name"])[-1]
     catalog = scope.catalog
-    values = [times.as_series_bound(catalog.inline_parameters(arg), catalog) for arg in arguments]
+    values = [as_series_bound(catalog.inline_parameters(arg), catalog) for arg in arguments]
     check_series(values, catalog)
     bound = bind_opaque_source(ex.call(name, *values).key, scope)
     declare_like(bound.relation.columns[0], arguments, catalog)

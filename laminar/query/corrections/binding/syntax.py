@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterator
-from copy import deepcopy
 from functools import cache
 from typing import Any, Final, NoReturn, TypeAlias
 
@@ -84,9 +83,7 @@ def parse_statement(text: str) -> tuple[str, Node]:
     Raises the errors of :func:`parse`.
     """
     statements = parse(text)
-    if not statements:
-        return "", None
-    return variant(statements[0])
+    return variant(statements[0]) if statements else ("", None)
 
 
 @cache
@@ -251,15 +248,10 @@ def text_of(expression: Node) -> str:
     import sqloxide
 
     # sqloxide prints only whole statements.
-    statement = deepcopy(_minimal_select())
+    [statement] = _parse_exactly("select x")
     statement["Query"]["body"]["Select"]["projection"] = [{"UnnamedExpr": expression}]
     text: str = sqloxide.restore_ast([statement])[0]
     return text.removeprefix("SELECT ")
-
-
-@cache
-def _minimal_select() -> Node:
-    return parse("select x")[0]
 
 
 def bind_as_template(op: str, expression: Node, bind_operand: Callable[[Node], Expr]) -> Expr:
@@ -275,7 +267,7 @@ def bind_as_template(op: str, expression: Node, bind_operand: Callable[[Node], E
             return type(node)(map(mark_operands, node))
         if not isinstance(node, dict):
             return node
-        if node is not expression and _is_expression(node):
+        if node is not expression and len(node) == 1 and node.keys() <= _EXPRESSION_KINDS:
             operands.append(bind_operand(node))
             return _operand_marker(len(operands) - 1)
         marked = dict(node)
@@ -285,22 +277,8 @@ def bind_as_template(op: str, expression: Node, bind_operand: Callable[[Node], E
         return marked
 
     marked_text = text_of(mark_operands(expression))
-    template_parts = []
-    for index, part in enumerate(marked_text.split(_MARKER)):
-        is_between_markers = index % 2 == 1
-        if is_between_markers:
-            template_parts.append("{" + part + "}")
-        else:
-            template_parts.append(escaped(part))
-    template = "".join(template_parts)
+    template = re.sub(f"{_MARKER}([0-9]+){_MARKER}", r"{\1}", escaped(marked_text))
     return Expr(op, f"({template})", operands)
-
-
-def _is_expression(node: dict[str, Any]) -> bool:
-    if len(node) != 1:
-        return False
-    [kind] = node
-    return kind in _EXPRESSION_KINDS
 
 
 def _operand_marker(index: int) -> Node:

@@ -12,7 +12,6 @@
 - ``conditions``: finds the conditions that apply to a relation from above.
 - ``sizes``: estimates which relations are too large for one task.
 - ``barriers``: the expressions and operators with which rules hide facts from the optimizer.
-- ``lineage``: finds the expressions that a value is computed from.
 
 A rule sees types but no data. It adds a ``Fault`` to ``catalog.faults`` whenever DataFusion could
 be wrong without it. To add a rule, list it in :mod:`..rewriting`, and add a query that shows the

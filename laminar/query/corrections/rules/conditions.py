@@ -7,7 +7,7 @@ from collections import defaultdict
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, lineage
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Filter,
@@ -17,7 +17,6 @@ from laminar.query.corrections.algebra.relations import (
     Sort,
     Window,
 )
-from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 
 

@@ -6,7 +6,6 @@ store it instead, but then no filter reaches its scans.
 
 from __future__ import annotations
 
-from collections import defaultdict
 from functools import cache
 from typing import Final
 
@@ -36,7 +35,7 @@ def filter_shared_relations(root: Relation, catalog: Catalog) -> Relation:
         before: WITH s AS (…) SELECT * FROM s a, s b WHERE a.month = 1 AND b.month = 2
         after:  WITH s AS (… WHERE month = 1 OR month = 2) SELECT * FROM s a, s b WHERE …
     """
-    repeated = {rows for rows, readers in _readers_of(root).items() if len(readers) > 1}
+    repeated = {rows for rows, readers in rel.readers_of(root).items() if len(readers) > 1}
     if not repeated - {rel.ONE_ROW}:
         return root
     shared = repeated.intersection(find_shared_relations(root, catalog))
@@ -65,7 +64,7 @@ def filter_shared_relations(root: Relation, catalog: Catalog) -> Relation:
 
 def store_repeated_joins(root: Relation, catalog: Catalog) -> Relation:
     """Store a filtered join of large tables if three or more readers only aggregate it."""
-    readers = _readers_of(root)
+    readers = rel.readers_of(root)
 
     @cache
     def is_unfiltered(rows: Relation) -> bool:
@@ -103,11 +102,3 @@ def _is_filtered_join(rows: Relation, catalog: Catalog) -> bool:
     if not isinstance(rows, Filter) or not isinstance(rows.input, Join):
         return False
     return any(len(part.columns) == 1 for part in ex.conjuncts(rows.condition))
-
-
-def _readers_of(root: Relation) -> dict[Relation, list[Relation]]:
-    readers = defaultdict(list)
-    for parent in rel.walk(root):
-        for child in parent.below:
-            readers[child].append(parent)
-    return readers

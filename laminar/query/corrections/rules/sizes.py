@@ -11,9 +11,8 @@ from typing import Final
 
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, quoted
+from laminar.query.corrections.algebra.expressions import Column, lineage_columns, quoted
 from laminar.query.corrections.algebra.relations import Aggregate, Relation, Sort, Source
-from laminar.query.corrections.rules.lineage import lineage_columns
 from laminar.query.inputs.tables import Table
 
 _LIMITED_ROW_BYTES: Final = 1024

@@ -1,7 +1,6 @@
 """Corrections of aggregate functions, in ``GROUP BY`` and over windows.
 
 - ``calls``: replaces a call whose result is wrong with an expression of other calls.
-- ``min_max``: that replacement for ``min`` and ``max``.
 - ``percentiles``: that replacement for ``percentile_cont`` and ``median``.
 - ``many_sums``: one overflow check for many sums of integer expressions.
 - ``splitting``: separates the aggregates that cannot share one aggregation.

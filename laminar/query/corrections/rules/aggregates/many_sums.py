@@ -19,7 +19,7 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
-from laminar.query.corrections.algebra.calls import Call, Compute
+from laminar.query.corrections.algebra.calls import Call, Compute, add_call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, Project, Relation, Window
@@ -58,10 +58,7 @@ def _check_aggregation(rows: Relation, catalog: Catalog) -> Relation:
 
     catalog.faults.add(Fault.OVERFLOW)
     column_by_call: dict[Call, Column] = {}
-
-    def compute(call: Call) -> Expr:
-        return column_by_call.setdefault(call, call.with_result_column()[0])
-
+    compute = partial(add_call, column_by_call)
     sums = {}
     calls = []
     for output, call in rows.calls:
@@ -77,10 +74,8 @@ def _check_aggregation(rows: Relation, catalog: Catalog) -> Relation:
     operands = set(rows.keys).union(*(call.expression.columns for _, call in calls))
     available = dict(rel.passthrough_items(rows.input.input.columns) + rows.input.items)
     items = tuple(item for item in available.items() if item[0] in operands)
-    below, new_calls = rel.with_arguments(Project(rows.input.input, items), calls)
-    checked, [fits] = rel.append_columns(
-        replace(rows, input=below, calls=new_calls), [fail_if(may_overflow, LARGE_SUMS, ex.TRUE)]
-    )
+    groups = rel.with_calls(rows.with_inputs(Project(rows.input.input, items)), calls)
+    checked, [fits] = rel.append_columns(groups, [fail_if(may_overflow, LARGE_SUMS, ex.TRUE)])
     results = {output: ex.case(fits, value) for output, value in sums.items()}
     return rel.projected(checked, rows.columns, results)
 

@@ -12,7 +12,7 @@ import pyarrow.types as pat
 from laminar.io.nested import children, is_list, storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
-from laminar.query.corrections.algebra.calls import Call, Key
+from laminar.query.corrections.algebra.calls import RUNNING_ROWS, Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation
@@ -45,11 +45,10 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
 
     def rank(function: str, key: Key, call: Call) -> Column:
         nonlocal below
-        frame = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
-        ranking = Call(function, order=(key,), partition=call.partition or groups, frame=frame)
-        column, _ = ranking.with_result_column()
-        below = rel.Window(below, ((column, ranking),))
-        return column
+        partition = call.partition or groups
+        ranking = Call(function, order=(key,), partition=partition, frame=RUNNING_ROWS)
+        below = rel.Window(below, (ranking.with_result_column(),))
+        return below.columns[-1]
 
     calls = []
     results: dict[Column, Expr] = {}
@@ -61,11 +60,10 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
         elif call.name in ("min", "max") and len(call.args) == 1 and needs_rank(call.args[0]):
             [value] = call.args
             numbered = ex.call("struct", rank("row_number", Key(value), call), value)
-            candidate = ex.case(ex.postfix("IS NOT NULL", value), numbered)
+            candidate = ex.unless_null([value], numbered)
             best, numbered_call = replace(call, args=(candidate,)).with_result_column()
             calls.append((best, numbered_call))
-            best_value = ex.call("get_field", best, ex.string("c1"))
-            results[output] = ex.case(ex.postfix("IS NOT NULL", best), best_value)
+            results[output] = ex.unless_null([best], ex.call("get_field", best, ex.string("c1")))
         elif call.frame is None and any(needs_rank(key.value) for key in call.order):
             order = []
             for key in call.order:
@@ -81,8 +79,7 @@ def order_by_ranks(rows: Relation, catalog: Catalog) -> Relation:
     if below is rows.input:
         return rows
     catalog.faults.add(Fault.AGGREGATE)
-    below, new_calls = rel.with_arguments(below, calls)
-    return rel.projected(replace(rows, input=below, calls=new_calls), rows.columns, results)
+    return rel.projected(rel.with_calls(rows.with_inputs(below), calls), rows.columns, results)
 
 
 def order_first_lists(rows: Relation, catalog: Catalog) -> Relation:
@@ -112,8 +109,7 @@ def order_first_lists(rows: Relation, catalog: Catalog) -> Relation:
     if not ordered:
         return rows
     catalog.faults.add(Fault.AGGREGATE)
-    below, calls = rel.with_arguments(rows.input, list((dict(rows.calls) | ordered).items()))
-    return replace(rows, input=below, calls=calls)
+    return rel.with_calls(rows, (dict(rows.calls) | ordered).items())
 
 
 def _is_comparable(data_type: pa.DataType, *, is_field: bool = False) -> bool:

@@ -125,7 +125,7 @@ def _deduplicate_first(
         if call.name not in _DEDUPLICATED_BY_DATAFUSION or len(call.args) != 1:
             catalog.faults.add(Fault.DISTINCT_AGGREGATE)
     keys = tuple(dict.fromkeys((*aggregate.keys, *distinct_input.columns)))
-    return replace(aggregate, input=Aggregate(aggregate.input, (), keys), calls=calls)
+    return replace(aggregate, input=Aggregate(aggregate.input, keys=keys), calls=calls)
 
 
 def _aggregate_separately(aggregate: Aggregate, groups: _CallGroups, catalog: Catalog) -> Relation:

@@ -83,7 +83,7 @@ def equality_key(value: Expr, catalog: Catalog) -> Expr:
         return canonical(value, catalog)
     shape = ex.cast(value, "List(" * depth + "Boolean" + ")" * depth)
     key = ex.call("struct", canonical(_flattened(value, depth), catalog), shape)
-    return ex.case(ex.postfix("IS NOT NULL", value), key)
+    return ex.unless_null([value], key)
 
 
 def _flattened(lists: Expr, depth: int) -> Expr:
@@ -179,4 +179,4 @@ def _canonical_struct(struct: Expr, struct_type: pa.StructType, catalog: Catalog
     for field in struct_type:
         name = ex.string(field.name)
         names_and_values += [name, canonical(ex.call("get_field", struct, name), catalog)]
-    return ex.case(ex.postfix("IS NOT NULL", struct), ex.call("named_struct", *names_and_values))
+    return ex.unless_null([struct], ex.call("named_struct", *names_and_values))

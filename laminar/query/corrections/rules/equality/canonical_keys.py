@@ -46,8 +46,7 @@ def canonicalize_keys(rows: Relation, catalog: Catalog) -> Relation:
     if not isinstance(rows, CallOperator):
         return rows
     canonical_calls = [(output, _canonicalize_call(call, catalog)) for output, call in rows.calls]
-    input_rows, calls = rel.with_arguments(rows.input, canonical_calls)
-    corrected: Relation = replace(rows, input=input_rows, calls=calls)
+    corrected: Relation = rel.with_calls(rows, canonical_calls)
     if isinstance(corrected, Aggregate):
         corrected = _canonicalize_group_keys(corrected, catalog)
     return rel.selected(corrected, rows.columns)
@@ -98,8 +97,7 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
             # keeps the key null in the grouping sets that omit it.
             member, member_call = Call("first_value", (key,)).with_result_column()
             calls.append((member, member_call))
-            is_grouped = ex.postfix("IS NOT NULL", new_keys[key])
-            results[key] = ex.case(is_grouped, member) if aggregate.sets else member
+            results[key] = ex.unless_null([new_keys[key]], member) if aggregate.sets else member
     return rel.projected(replace(regrouped, calls=tuple(calls)), aggregate.columns, results)
 
 

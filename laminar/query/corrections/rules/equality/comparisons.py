@@ -10,7 +10,7 @@ import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, is_source_column, lineage
 from laminar.query.corrections.rules.equality.canonical import (
     canonical,
     equality_key,
@@ -19,7 +19,6 @@ from laminar.query.corrections.rules.equality.canonical import (
     length_in_nanoseconds,
     with_length,
 )
-from laminar.query.corrections.rules.lineage import is_source_column, lineage
 
 _CHOICES: Final = ("nullif", "greatest", "least")
 """Functions that compare their arguments to choose a result."""
@@ -44,13 +43,10 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
         before: INTERVAL '1 day' = INTERVAL '24 hours'
         after:  canonical(INTERVAL '1 day') = canonical(INTERVAL '24 hours')
     """
-    if (
-        node.op in ex.SEARCHES or ex.value_and_list(node)
-    ) and node.op not in catalog.user_functions:
+    if node.op in ex.SEARCHES or ex.value_and_list(node):
         return _correct_search(node, catalog)
     is_choice = node.op in _CHOICES and len(node.args) > 1
-    is_comparison = node.op in (*ex.COMPARISONS, "IN")
-    if not (is_choice or is_comparison) or node.op in catalog.user_functions:
+    if not is_choice and node.op not in (*ex.COMPARISONS, "IN"):
         return node
     operand_types = [catalog.type_of(operand) for operand in node.args]
     depths = {float_list_depth(kind) for kind in operand_types if not pat.is_null(kind)}

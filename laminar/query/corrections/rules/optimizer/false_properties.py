@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
-from laminar.query.corrections.algebra.expressions import Column, Expr, definition_of
+from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import (
     Aggregate,
     Filter,
@@ -21,7 +21,6 @@ from laminar.query.corrections.algebra.relations import (
     Union,
     Window,
 )
-from laminar.query.corrections.rules.lineage import lineage, lineage_columns
 from laminar.query.plan.windows import RANKS
 
 _MANY_TO_ONE: Final = ("CAST", "arrow_cast", "/", "*")
@@ -81,12 +80,8 @@ class PropertyAnalysis:
 
 def unique_row_numbers(rows: Relation) -> set[Column]:
     """Return the columns that ``rows`` computes as ``row_number()`` without ``PARTITION BY``."""
-    row_numbers = set()
-    if isinstance(rows, Window):
-        for output, call in rows.calls:
-            if call.name == "row_number" and not call.partition:
-                row_numbers.add(output)
-    return row_numbers
+    calls = rows.calls if isinstance(rows, Window) else ()
+    return {output for output, call in calls if call.name == "row_number" and not call.partition}
 
 
 def _columns_pinned_by_conditions(root: Relation) -> set[Column]:
@@ -98,9 +93,9 @@ def _columns_pinned_by_conditions(root: Relation) -> set[Column]:
 
     pinned: set[Column] = set()
     for condition in conditions:
-        for node in lineage(condition):
+        for node in ex.lineage(condition):
             if node.op in _MANY_TO_ONE and len(node.columns) == 1:
-                pinned |= lineage_columns(node)
+                pinned |= ex.lineage_columns(node)
     for condition in conditions:
         if _equates_columns(condition) and not pinned.isdisjoint(condition.args):
             pinned |= condition.columns
@@ -121,7 +116,7 @@ def _unsafe_constants(rows: Relation) -> tuple[Column, ...]:
         return rows.keys
     if not isinstance(rows, Join):
         return ()
-    columns = tuple(column for column in rows.columns if definition_of(column).is_constant)
+    columns = tuple(column for column in rows.columns if ex.definition_of(column).is_constant)
     if rows.kind in ("right", "full"):
         columns += rows.left.columns
     if rows.kind in ("left", "full"):
@@ -137,11 +132,9 @@ def _unsafe_sort_keys(rows: Relation) -> tuple[Column, ...]:
     if isinstance(rows, Union):
         # A later sort is pushed into each branch, without the keys that are constant there.
         return rows.columns
-    if isinstance(rows, Sort) and rows.offset:
-        # A later sort is pushed below the offset, together with the limit.
-        return rows.columns
-    if isinstance(rows, Sort) and rows.keys and rows.limit is not None:
-        # A later sort is pushed below the limit's merge, which ignores that sort's further keys.
+    if isinstance(rows, Sort) and (rows.offset or (rows.keys and rows.limit is not None)):
+        # A later sort is pushed below the offset, together with the limit. It is also pushed below
+        # a limit's merge, which ignores that sort's further keys.
         return rows.columns
     return ()
 

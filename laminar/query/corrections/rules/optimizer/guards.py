@@ -1,7 +1,8 @@
-"""Keeps an expression that can fail away from the rows that the query has filtered out.
+"""Keeps conditions and projections above the operators that they must not pass.
 
-A *guard* is a filter, join or limit that removes rows before such a *fallible* expression sees
-them. DataFusion moves both conditions and projections below a guard, so that a valid query fails.
+A *guard* is a filter, join or limit that removes rows before a *fallible* expression sees them.
+DataFusion moves both conditions and projections below a guard, so that a valid query fails.
+It also moves conditions below a *total*: an aggregation without keys, which always has a row.
 """
 
 from __future__ import annotations
@@ -10,14 +11,19 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr, columns_in
+from laminar.query.corrections.algebra.expressions import TRUE, Column, Expr
 from laminar.query.corrections.algebra.pruning import prune_columns
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import behind_fence, unknown, unsimplified
-from laminar.query.corrections.rules.lineage import lineage, lineage_columns
+from laminar.query.corrections.rules.barriers import (
+    behind_fence,
+    behind_join,
+    unknown,
+    unsimplified,
+)
 from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 
 
@@ -184,7 +190,7 @@ def _guard_columns(rows: Relation) -> set[Expr]:
         return set()  # the filter becomes part of the join
     if not rows.condition.columns:
         return {TRUE}
-    return set(lineage_columns(rows.condition))
+    return set(ex.lineage_columns(rows.condition))
 
 
 def _may_move_and_fail(projection: Project, guard_columns: set[Expr], catalog: Catalog) -> bool:
@@ -193,10 +199,42 @@ def _may_move_and_fail(projection: Project, guard_columns: set[Expr], catalog: C
     if TRUE in guard_columns:
         return True
     kept_columns = [value for value in projection.expressions if isinstance(value, Column)]
-    return any(not guard_columns.isdisjoint(lineage(column)) for column in kept_columns)
+    return any(not guard_columns.isdisjoint(ex.lineage(column)) for column in kept_columns)
 
 
 def _operand_columns(projection: Project) -> list[Column]:
     """Return the input columns from which ``projection`` computes something."""
-    operands = columns_in(value for value in projection.expressions if value.args)
+    operands = ex.columns_in(value for value in projection.expressions if value.args)
     return [column for column in projection.input.columns if column in operands]
+
+
+def guard_totals(root: Relation, catalog: Catalog) -> Relation:
+    """Keep all conditions from being pushed below a total, or below an empty grouping set.
+
+    DataFusion pushes down a condition that has no columns, or whose columns turn out to be
+    constants. If this condition is false, the query returns a count of 0 instead of no row::
+
+        before: SELECT count(*) FROM t HAVING (SELECT max(k) FROM s) > 99
+        after:  SELECT * FROM (SELECT count(*) FROM t LIMIT 1) WHERE (SELECT max(k) FROM s) > 99
+    """
+    below_conditions: set[Relation] = set()
+    for relation in reversed(list(rel.walk(root))):
+        if relation in below_conditions or isinstance(relation, Filter | Join):
+            below_conditions.update(relation.inputs)
+
+    # An aggregation is identified by its columns, which it keeps when its input is rebuilt.
+    aggregations = [rows for rows in below_conditions if isinstance(rows, rel.Aggregate)]
+    affected_outputs = {rows.columns for rows in aggregations if not rows.keys or () in rows.sets}
+
+    def add_barrier(rows: Relation) -> Relation:
+        if not isinstance(rows, rel.Aggregate) or rows.columns not in affected_outputs:
+            return rows
+        catalog.faults.add(Fault.TOTAL)
+        if not rows.keys:
+            return Sort(rows, limit=1)
+        # A limit would gather all groups in one task. A join works too, because DataFusion pushes
+        # a condition without columns to the join's left side.
+        hidden = rel.renamed(behind_join(rows), map(unknown, rows.columns))
+        return Project(hidden, tuple(zip(rows.columns, hidden.columns, strict=True)))
+
+    return rel.transformed(root, add_barrier)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
+from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Key
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -65,10 +66,8 @@ def hide_group_uniqueness(root: Relation, catalog: Catalog) -> Relation:
             orders_above[child] = max(orders_above[child], order_count)
 
     # An aggregation is identified by its columns, which it keeps when its input is rebuilt.
-    affected_outputs = set()
-    for relation, order_count in orders_above.items():
-        if order_count > 1 and _is_grouping(relation):
-            affected_outputs.add(relation.columns)
+    groupings = filter(_is_grouping, orders_above)
+    affected_outputs = {rows.columns for rows in groupings if orders_above[rows] > 1}
 
     def add_join(rows: Relation) -> Relation:
         if not _is_grouping(rows) or rows.columns not in affected_outputs:
@@ -77,6 +76,35 @@ def hide_group_uniqueness(root: Relation, catalog: Catalog) -> Relation:
         return rel.selected(behind_join(rows), rows.columns)
 
     return rel.transformed(root, add_join)
+
+
+def replace_offsets(root: Relation, catalog: Catalog) -> Relation:
+    """Replace each inner ``ORDER BY ... OFFSET`` without ``LIMIT`` with a filter on row numbers.
+
+    DataFusion can drop the sort unless its key is used later, so this query skips 12 arbitrary
+    rows instead of those with the lowest ``c``::
+
+        before: SELECT DISTINCT a, b, d FROM (SELECT * FROM t ORDER BY c, a, b, d OFFSET 12)
+        after:  SELECT DISTINCT a, b, d
+                FROM (SELECT *, row_number() OVER (ORDER BY c, a, b, d) AS n FROM t) WHERE n > 12
+
+    A huge limit would also keep the sort, but that sort could not spill.
+    """
+    top = root
+    while isinstance(top, Project) and top.only_renames:
+        top = top.input
+
+    def replace_offset(rows: Relation) -> Relation:
+        if not isinstance(rows, Sort) or not rows.keys or not rows.offset or rows.limit is not None:
+            return rows
+        if isinstance(top, Sort) and rows.columns == top.columns and rows.keys == top.keys:
+            return rows  # DataFusion never drops the sort of the query's result
+        catalog.faults.add(Fault.OFFSET)
+        numbered_rows, row_number = rel.append_row_number(rows.input, (), rows.keys)
+        remaining_rows = Filter(numbered_rows, ex.infix(">", row_number, ex.number(rows.offset)))
+        return rel.selected(Sort(remaining_rows, (Key(row_number),)), rows.columns)
+
+    return rel.transformed(root, replace_offset)
 
 
 class _KeyHider:
@@ -96,9 +124,7 @@ class _KeyHider:
         if isinstance(rows, Sort):
             return rel.resorted(rows, self._hide_all_if_unsafe(rows.expressions, properties.sorted))
 
-        hidden_calls = self._hide_call_keys(rows, properties.sorted)
-        input_rows, calls = rel.with_arguments(rows.input, hidden_calls)
-        corrected = replace(rows, input=input_rows, calls=calls)
+        corrected = rel.with_calls(rows, self._hide_call_keys(rows, properties.sorted))
         if isinstance(corrected, Aggregate):
             return self._hide_group_keys(corrected, properties)
         return rel.selected(corrected, rows.columns)
@@ -111,13 +137,11 @@ class _KeyHider:
     def _hide_all_if_unsafe(
         self, keys: Sequence[Expr], unsafe: frozenset[Column]
     ) -> Sequence[Expr]:
-        """Hide all ``keys`` if any of them is unsafe."""
         if unsafe.isdisjoint(keys):
             return keys
         return [self._hide(key, position) for position, key in enumerate(keys)]
 
     def _hide_group_keys(self, aggregate: Aggregate, properties: FalseProperties) -> Relation:
-        """Hide the unsafe keys of ``GROUP BY``."""
         if aggregate.columns in self._limited_outputs or _may_have_equal_set_keys(aggregate):
             unsafe = frozenset(aggregate.keys)
         elif len(aggregate.keys) > 1:

@@ -16,12 +16,11 @@ from typing import Final
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr
+from laminar.query.corrections.algebra.expressions import Column, Expr, lineage_columns
 from laminar.query.corrections.algebra.relations import Filter, Join, Project, Relation, Sort, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import behind_fence, unknown
 from laminar.query.corrections.rules.conditions import depends_on_user_call
-from laminar.query.corrections.rules.lineage import lineage_columns
 from laminar.query.corrections.rules.optimizer.fallibility import can_fail
 from laminar.query.corrections.rules.optimizer.volatility import REPEATING_OPERANDS
 

@@ -13,7 +13,7 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import SUMS, Call
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, lineage
 from laminar.query.corrections.algebra.relations import (
     CallOperator,
     Filter,
@@ -30,7 +30,6 @@ from laminar.query.corrections.rules.conditions import (
     depends_on_user_call,
     is_movable,
 )
-from laminar.query.corrections.rules.lineage import lineage
 
 _CLOCKS: Final = ("now", "today", "current_date", "current_time", "current_timestamp")
 _ORDER_INDEPENDENT: Final = ("count", "min", "max", "grouping", "bool_and", "bool_or")
@@ -117,29 +116,26 @@ def find_shared_relations(root: Relation, catalog: Catalog) -> list[Relation]:
                 SELECT id FROM shared WHERE r < 0.5 UNION SELECT id FROM shared WHERE r >= 0.5
     """
     bottom_up = list(rel.walk(root))
-    reader_counts = Counter(child for parent in bottom_up for child in parent.below)
+    readers = rel.readers_of(root)
     recursive_steps = find_recursive_steps(bottom_up)
 
     shared: list[Relation] = []
     volatile: set[Relation] = set()
     for relation in bottom_up:
         can_be_shared = relation not in recursive_steps
+        is_repeated = can_be_shared and len(readers[relation]) > 1
         has_volatile_input = not volatile.isdisjoint(relation.below)
         if isinstance(relation, rel.Stored) and can_be_shared:
             shared.append(relation)
         elif has_volatile_input or _is_volatile(relation, catalog):
-            if reader_counts[relation] > 1 and can_be_shared:
+            if is_repeated:
                 catalog.faults.add(Fault.SHARED)
                 shared.append(relation)
                 if catalog.saves_user_calls:  # without that, each reader has its own copy of a view
                     catalog.faults.add(Fault.CALL_ORDER)
             else:
                 volatile.add(relation)
-        elif (
-            reader_counts[relation] > 1
-            and can_be_shared
-            and _repeats_user_calls(relation, bottom_up, catalog)
-        ):
+        elif is_repeated and _repeats_user_calls(relation, bottom_up, catalog):
             catalog.faults |= {Fault.USER_CALLS, Fault.CALL_ORDER}
             shared.append(relation)
     return shared

@@ -6,8 +6,7 @@
 - ``overflow``: an error instead of a number that wraps around.
 - ``unsigned``: integer division of unsigned 64-bit integers.
 - ``date_patterns``: the patterns of ``to_char`` and ``to_timestamp``.
-- ``strings``: ``LIKE``, ``SIMILAR TO``, ``~`` and ``levenshtein``.
-- ``replacements``: group references in ``regexp_replace``.
+- ``strings``: ``LIKE``, ``SIMILAR TO``, ``~``, ``regexp_replace`` and ``levenshtein``.
 - ``structs``: the fields of a null struct.
 - ``simplification``: identities that DataFusion applies although they do not always hold.
 """

@@ -47,7 +47,7 @@ _EPOCH_PATTERNS: Final = {
 
 def check_date_pattern(node: Expr, catalog: Catalog) -> Expr:
     """Correct the pattern of a call, or refuse it with :class:`~laminar.errors.QueryError`."""
-    if len(node.args) < 2 or node.op in catalog.user_functions:
+    if len(node.args) < 2:
         return node
     if node.op.startswith((*_FORMATTERS, *_PARSER_PREFIXES)) and node.args[0].op == "NULL":
         return node

@@ -83,7 +83,7 @@ def correct_list_search(node: Expr, catalog: Catalog) -> Expr:
         after:  CASE WHEN a IS NOT NULL AND b IS NOT NULL
                 THEN array_has_all(a, array_compact(b)) END
     """
-    if node.op not in ex.LIST_SEARCHES or node.op in catalog.user_functions:
+    if node.op not in ex.LIST_SEARCHES:
         return node
     catalog.type_of(node)  # raises for invalid operands
     catalog.faults.add(Fault.LIST_NULLS)
@@ -91,8 +91,7 @@ def correct_list_search(node: Expr, catalog: Catalog) -> Expr:
     wanted = 0 if node.op == "<@" else 1
     if is_list(catalog.type_of(operands[wanted])):
         operands[wanted] = ex.call("array_compact", operands[wanted])
-    are_known = ex.all_of(ex.postfix("IS NOT NULL", operand) for operand in node.args)
-    return ex.case(are_known, node.with_args(operands))
+    return ex.unless_null(node.args, node.with_args(operands))
 
 
 def _has_null(items: Expr, item_type: pa.DataType) -> Expr:

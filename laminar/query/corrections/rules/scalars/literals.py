@@ -90,7 +90,7 @@ def round_to_single_precision(node: Expr, catalog: Catalog) -> Expr:
         after:  single = ANY([0.1::FLOAT::DOUBLE, $1::FLOAT::DOUBLE])
     """
     is_search = node.op in ex.SEARCHES or ex.value_and_list(node) is not None
-    if not (is_search or node.op in _COMPARING) or node.op in catalog.user_functions:
+    if not (is_search or node.op in _COMPARING):
         return node
     compared = node.args[:2] if is_search else node.args
     if not any(operand.is_constant or operand.op == "make_array" for operand in compared):

@@ -9,18 +9,16 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Column, Expr, definition_of
+from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Relation, Union
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import fail_if, unsimplified
-from laminar.query.corrections.rules.lineage import is_source_column, lineage
 
 WRAPPING: Final = ("+", "-", "*", "NEGATIVE")
 _COUNTS: Final = ("count", "SIGNED")
@@ -63,7 +61,8 @@ def check_arithmetic(value: Expr, catalog: Catalog) -> Expr:
             return node.with_args(map(widen, node.args))
         return ex.cast(check_arithmetic(node, catalog), wide_type)
 
-    return _cast_back(widen(value), _integer_type_name(result_type))
+    prefix = "UInt" if pat.is_unsigned_integer(result_type) else "Int"
+    return _cast_back(widen(value), f"{prefix}{result_type.bit_width}")
 
 
 def check_sum(call: Call, compute: Compute, catalog: Catalog) -> Expr | None:
@@ -75,7 +74,7 @@ def check_sum(call: Call, compute: Compute, catalog: Catalog) -> Expr | None:
         after:  unsimplified(CAST(sum(CAST(a AS DECIMAL(20, 0))) AS BIGINT))
     """
     [summand] = call.args
-    if definition_of(summand).op == "UNCHECKED":
+    if ex.definition_of(summand).op == "UNCHECKED":
         return None
     data_type = catalog.type_of(summand)
     if pat.is_integer(data_type) and _magnitude_bits(summand, catalog) > _SAFE_SUMMAND_BITS:
@@ -153,12 +152,6 @@ def _cast_back(wide_value: Expr, type_name: str) -> Expr:
     return unsimplified(ex.cast(wide_value, type_name))
 
 
-def _integer_type_name(data_type: pa.DataType) -> str:
-    if pat.is_unsigned_integer(data_type):
-        return f"UInt{data_type.bit_width}"
-    return f"Int{data_type.bit_width}"
-
-
 def _is_integer_arithmetic(node: Expr, catalog: Catalog) -> bool:
     if node.op not in WRAPPING:
         return False
@@ -207,10 +200,10 @@ def _shallow_definition(value: Expr) -> Expr:
 
     One step is enough for the argument of an aggregate.
     """
-    definition = definition_of(value)
+    definition = ex.definition_of(value)
     if definition is value or definition.op in ("NUMBER", *_COUNTS):
         return definition
-    if all(map(is_source_column, definition.columns)):
+    if all(map(ex.is_source_column, definition.columns)):
         return definition
     return value
 
@@ -234,8 +227,8 @@ def _stated_digits(value: Expr, catalog: Catalog) -> int:
     The type of ``value`` itself would not do, because arithmetic overstates its precision.
     """
     digits = 0
-    for node in lineage(value):
-        if node.op == "CAST" or is_source_column(node):
+    for node in ex.lineage(value):
+        if node.op == "CAST" or ex.is_source_column(node):
             data_type = catalog.type_of(node)
             if pat.is_decimal(data_type):
                 digits = max(digits, data_type.precision)

@@ -1,4 +1,4 @@
-"""Corrects pattern matching, and a function that cannot mix text types."""
+"""Corrects patterns and their replacements, and a function that cannot mix text types."""
 
 from __future__ import annotations
 
@@ -12,11 +12,22 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
+from laminar.query.corrections.rules.barriers import fail_if
 
 _FLAGS_BY_REGEX_OPERATOR: Final = {"~": "", "~*": "i", "!~": "", "!~*": "i"}
 _SIMILAR_TOKEN: Final = re.compile(r"\\.|\[\^?\]?(?:\[:\w+:\]|[^\]])*\]|.", re.DOTALL)
 """Matches an escaped character, a character class in brackets, or any other character."""
 _REGEX_BY_SIMILAR_TOKEN: Final = {"%": ".*", "_": ".", ".": r"\.", "^": r"\^", "$": r"\$"}
+
+_REFERENCE: Final = re.compile(r"\$(\$|\d+|\w+|(?=\\))", re.ASCII)
+"""Matches ``$$``, ``$1``, ``$name``, and a dollar sign before a backslash."""
+_BARE_REFERENCE: Final = r"(^|[^$])(\$\$)*\$[0-9A-Za-z_\\]"
+_BARE_DOLLAR: Final = (
+    "a computed replacement of regexp_replace has a bare $: write $$ for a dollar sign, and ${1} "
+    "for a group"
+)
+_GROUP_START: Final = re.compile(r"\\.|(\((?!\?[^P<]))")
+"""Captures the parenthesis that opens a capturing group, and skips escaped characters."""
 
 
 def correct_pattern_match(node: Expr, catalog: Catalog) -> Expr:
@@ -53,8 +64,7 @@ def correct_pattern_match(node: Expr, catalog: Catalog) -> Expr:
     result = ex.postfix("IS NOT NULL", ex.call("regexp_match", *arguments))
     if node.op.startswith("!") or " NOT SIMILAR " in node.template:
         result = ex.negated(result)
-    has_operands = ex.all_of([ex.postfix("IS NOT NULL", value), ex.postfix("IS NOT NULL", pattern)])
-    return ex.case(has_operands, result)
+    return ex.unless_null([value, pattern], result)
 
 
 def _similar_to_regex(pattern_text: str) -> str:
@@ -90,13 +100,8 @@ def translate_like_escape(node: Expr, catalog: Catalog) -> Expr:
 
 
 def _escape_with_backslashes(pattern_text: str, escape: str) -> str:
-    characters = []
-    for token in re.findall(f"{re.escape(escape)}?.", pattern_text, re.DOTALL):
-        is_escaped = len(token) > 1
-        if is_escaped or token == "\\":
-            characters.append("\\")
-        characters.append(token[-1])
-    return "".join(characters)
+    """Put a backslash in place of each escape character, and before each plain backslash."""
+    return re.sub(rf"{re.escape(escape)}(.)|(\\)", r"\\\1\2", pattern_text, flags=re.DOTALL)
 
 
 def unify_text_types(node: Expr, catalog: Catalog) -> Expr:
@@ -107,10 +112,60 @@ def unify_text_types(node: Expr, catalog: Catalog) -> Expr:
         before: levenshtein('a', name)
         after:  levenshtein(arrow_cast('a', 'LargeUtf8'), arrow_cast(name, 'LargeUtf8'))
     """
-    if node.op != "levenshtein" or node.op in catalog.user_functions:
+    if node.op != "levenshtein":
         return node
     argument_types = list(map(catalog.type_of, node.args))
     if argument_types != [pa.string(), pa.large_string()]:
         return node
     catalog.faults.add(Fault.TEXT_TYPES)
     return node.with_args([ex.cast(argument, "LargeUtf8") for argument in node.args])
+
+
+def delimit_group_references(node: Expr, catalog: Catalog) -> Expr:
+    """Put braces around each group that a constant replacement refers to.
+
+    DataFusion reads ``'$1_$2'`` as the groups ``1_`` and ``2``, and inserts nothing for a group
+    that the pattern lacks. So this call gives ``b`` instead of ``a_b``::
+
+        before: regexp_replace('ab', '(a)(b)', '$1_$2')
+        after:  regexp_replace('ab', '(a)(b)', '${1}_${2}')
+
+    Raises :class:`~laminar.errors.QueryError` for a missing group, as in ``'$USD'``.
+    """
+    if node.op != "regexp_replace" or len(node.args) < 3:
+        return node
+    value, pattern, replacement, *flags = node.args
+    if not replacement.is_constant:
+        catalog.faults.add(Fault.PATTERN)
+        is_bare = ex.call("regexp_like", replacement, ex.string(_BARE_REFERENCE))
+        return fail_if(is_bare, _BARE_DOLLAR, node)
+    replacement_text = catalog.constant_text(replacement)
+    if "$" not in replacement_text:
+        return node
+    pattern_text = catalog.constant_text(pattern)
+
+    def delimit(reference: re.Match[str]) -> str:
+        group = reference[1]
+        if group in ("$", ""):
+            # DataFusion turns \1 into ${1}, so the dollar sign of $\1 must be escaped too.
+            return "$$"
+        if pattern_text and not _may_have_group(pattern_text, group):
+            raise QueryError(
+                f"invalid query: the pattern {pattern_text!r} of regexp_replace "
+                f"has no group ${group}: "
+                "write $$ for a dollar sign, and ${1} for a group that other text follows"
+            )
+        return "${" + group + "}"
+
+    corrected_text = _REFERENCE.sub(delimit, replacement_text)
+    if corrected_text == replacement_text:
+        return node
+    catalog.faults.add(Fault.PATTERN)
+    return node.with_args([value, pattern, ex.string(corrected_text), *flags])
+
+
+def _may_have_group(pattern_text: str, group: str) -> bool:
+    if group.isdecimal():
+        group_count = _GROUP_START.findall(pattern_text).count("(")
+        return int(group) <= group_count
+    return f"<{group}>" in pattern_text

@@ -27,19 +27,12 @@ def propagate_null_struct(node: Expr, catalog: Catalog) -> Expr:
     if not pat.is_struct(catalog.type_of(container)):
         return node
     catalog.faults.add(Fault.NULL_STRUCT)
-    return _guarded(node)
+    return ex.unless_null([container], node)
 
 
 def guarded_access(node: Expr) -> Expr | None:
     """Return the access to a field that :func:`propagate_null_struct` has turned into ``node``."""
-    if (
-        node.args
-        and node.args[-1].op in ("ACCESS", "get_field")
-        and node == _guarded(node.args[-1])
-    ):
-        return node.args[-1]
-    return None
-
-
-def _guarded(access: Expr) -> Expr:
-    return ex.case(ex.postfix("IS NOT NULL", access.args[0]), access)
+    if node.op != "CASE" or node.args[-1].op not in ("ACCESS", "get_field"):
+        return None
+    access = node.args[-1]
+    return access if node == ex.unless_null(access.args[:1], access) else None

@@ -2,5 +2,4 @@
 
 - ``lowering``: replaces ``EXISTS``, ``IN``, ``ANY`` and scalar subqueries with lateral joins.
 - ``decorrelation``: replaces a lateral join with a join of two independent relations.
-- ``domain``: the general method of decorrelation, for joins that no simpler method covers.
 """

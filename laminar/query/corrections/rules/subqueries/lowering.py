@@ -43,10 +43,8 @@ def lower_subqueries(rows: Relation, catalog: Catalog) -> Relation:
     """Replace the subqueries of one operator, whose inputs and subqueries are lowered already."""
     if isinstance(rows, Join):
         return _lower_join(rows, catalog)
-    if not isinstance(rows, Project | Filter):
-        return rows
     has_subqueries = len(rows.below) > len(rows.inputs)
-    if not has_subqueries:
+    if not has_subqueries or not isinstance(rows, Project | Filter):
         return rows
 
     if isinstance(rows, Project):
@@ -64,14 +62,9 @@ def lower_subqueries(rows: Relation, catalog: Catalog) -> Relation:
 
 def _split_conditions(condition: Expr) -> tuple[list[Expr], list[Expr]]:
     """Return the conjuncts without a subquery, and the conjuncts with one."""
-    plain_conditions = []
-    subquery_conditions = []
-    for conjunct in ex.conjuncts(condition):
-        if conjunct.has("SUBQUERY"):
-            subquery_conditions.append(conjunct)
-        else:
-            plain_conditions.append(conjunct)
-    return plain_conditions, subquery_conditions
+    parts = ex.conjuncts(condition)
+    plain = [part for part in parts if not part.has("SUBQUERY")]
+    return plain, [part for part in parts if part.has("SUBQUERY")]
 
 
 def _lower_join(join: Join, catalog: Catalog) -> Relation:

@@ -6,9 +6,7 @@
 - ``comparing``: comparisons of different units, and of years.
 - ``limits``: an error instead of a wrong value where a time does not fit its type.
 - ``fallback``: the plan with which a query starts again after such an error.
-- ``widening``: the operators of that plan, in microseconds.
-- ``precision``: conversions and comparisons for that plan that lose no digits.
-- ``truncation``: ``date_trunc`` and ``date_bin`` for that plan.
+- ``widening``: the operators of that plan, which compute in microseconds and lose no digits.
 - ``traversal``: applies a rule wherever values meet, also in unions, subqueries and calls.
 - ``units``: the vocabulary of these modules.
 """

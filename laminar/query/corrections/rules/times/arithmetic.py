@@ -46,18 +46,13 @@ def keep_hours_added_to_date(node: Expr, catalog: Catalog) -> Expr:
     """
     if node.op not in ("+", "-"):
         return node
-    if not any(pat.is_date(catalog.type_of(operand)) for operand in node.args):
-        return node
-    if not any(_may_have_time_part(operand, catalog) for operand in node.args):
+    dates = [operand for operand in node.args if pat.is_date(catalog.type_of(operand))]
+    if not dates or not any(_may_have_time_part(operand, catalog) for operand in node.args):
         return node
     catalog.faults.add(Fault.TIME)
-    operands = []
-    for operand in node.args:
-        if pat.is_date(catalog.type_of(operand)):
-            operands.append(ex.cast(operand, NAIVE_TIMESTAMP))
-        else:
-            operands.append(operand)
-    return node.with_args(operands)
+    return node.with_args(
+        ex.cast(arg, NAIVE_TIMESTAMP) if arg in dates else arg for arg in node.args
+    )
 
 
 def _may_have_time_part(value: Expr, catalog: Catalog) -> bool:

@@ -12,11 +12,10 @@ from laminar.io.conversion.exact import is_number
 from laminar.io.nested import is_list, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, lineage
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.equality.canonical import NANOSECONDS_PER_UNIT
-from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.scalars.casts import CASTS
 from laminar.query.corrections.rules.times.units import (
     COMPARISONS,

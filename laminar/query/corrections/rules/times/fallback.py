@@ -21,10 +21,9 @@ from laminar.io.nested import leaves
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.catalog import Catalog
-from laminar.query.corrections.algebra.expressions import Expr
+from laminar.query.corrections.algebra.expressions import Expr, lineage
 from laminar.query.corrections.algebra.relations import Project, Relation, Sort, Source, Union
 from laminar.query.corrections.rules.barriers import fail_if
-from laminar.query.corrections.rules.lineage import lineage
 from laminar.query.corrections.rules.scalars.casts import CASTS, is_try_cast
 from laminar.query.corrections.rules.times import limits, traversal, widening
 from laminar.query.corrections.rules.times.units import (

@@ -155,8 +155,7 @@ class _Checker:
             calls.append((column, replace(call, order=keys)))
         if tuple(calls) == window.calls:
             return window
-        rows, plain_calls = rel.with_arguments(window.input, calls)
-        return rel.selected(replace(window, input=rows, calls=plain_calls), window.columns)
+        return rel.selected(rel.with_calls(window, calls), window.columns)
 
     def _compares_day_with_early_constants(self, node: Expr) -> bool:
         """Whether a late day cannot change the outcome, so that a check only prevents pruning."""

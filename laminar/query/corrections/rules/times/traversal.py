@@ -42,11 +42,16 @@ def apply(rule: NodeRule, rows: Relation, catalog: Catalog) -> Relation:
     result = rows.mapped(lambda value: value.mapped(correct))
     if isinstance(result, CallOperator):
         return _correct_calls(result, correct, catalog)
-    if isinstance(result, Project):
-        for (column, value), old_value in zip(result.items, rows.expressions, strict=True):
+    update_types(rows, result, catalog)
+    return result
+
+
+def update_types(old: Relation, new: Relation, catalog: Catalog) -> None:
+    """Tell the catalog about the items of a projection that a rule has changed."""
+    if isinstance(new, Project):
+        for (column, value), old_value in zip(new.items, old.expressions, strict=True):
             if value != old_value:
                 catalog.redefine(column, value)
-    return result
 
 
 def _correct_subquery(node: Subquery, correct: Change) -> Expr:
@@ -58,11 +63,9 @@ def _correct_subquery(node: Subquery, correct: Change) -> Expr:
 
 
 def _correct_union(union: Union, correct: Change, catalog: Catalog) -> Relation:
-    by_column = list(zip(*(branch.columns for branch in union.branches), strict=True))
-    corrected = [correct(ex.call("UNION", *columns)).args for columns in by_column]
-    if corrected == by_column:
+    branches = rel.converted_branches(union.branches, correct)
+    if branches is union.branches:
         return union
-    branches = list(map(rel.renamed, union.branches, zip(*corrected, strict=True)))
     if union.work_table is None:
         for index, output in enumerate(union.outputs):
             columns = [branch.columns[index] for branch in branches]
@@ -78,8 +81,7 @@ def _correct_calls(rows: CallOperator, correct: Change, catalog: Catalog) -> Rel
         types = map(catalog.type_of, call.args)
         if any(pat.is_temporal(data_type) or pat.is_nested(data_type) for data_type in types):
             catalog.redefine(column, call.with_result_column()[0].origin)
-    input_rows, plain_calls = rel.with_arguments(rows.input, calls)
-    return rel.selected(replace(rows, input=input_rows, calls=plain_calls), rows.columns)
+    return rel.selected(rel.with_calls(rows, calls), rows.columns)
 
 
 def _correct_default(call: Call, correct: Change) -> Call:

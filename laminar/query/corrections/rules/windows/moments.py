@@ -22,20 +22,14 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.barriers import fail_if
-from laminar.query.corrections.rules.windows.fixed_point import (
-    INT256,
-    MagnitudeRange,
-    double,
-    is_finite,
-    scale_up,
-)
+from laminar.query.corrections.rules.windows.fixed_point import INT256, double, is_finite, scale_up
 from laminar.query.engine_errors import EXTREME_VALUE
 
 MOMENT_PREFIXES: Final = ("var", "stddev", "covar", "corr", "regr_")
 """The prefixes of the names of all aggregates that are based on moments."""
 
 _SCALE: Final = 2.0**68
-_MAGNITUDES: Final = MagnitudeRange(1e-11, 1e13)
+_MAGNITUDES: Final = (1e-11, 1e13)
 """Between these magnitudes, a value keeps nine digits, and a sum of products fits 256 bits."""
 _PRODUCT_MAX: Final = 2.0**250
 _COUNT_RADIX: Final = 2**32
@@ -174,8 +168,7 @@ def _arguments_of_complete_rows(call: Call) -> list[Expr]:
     values = [ex.cast(argument, "Float64") for argument in call.args]
     if len(values) < 2:
         return values
-    is_complete = ex.all_of(ex.postfix("IS NOT NULL", argument) for argument in call.args)
-    return [ex.case(is_complete, value) for value in values]
+    return [ex.unless_null(call.args, value) for value in values]
 
 
 def _multiply_checked(left: Expr, right: Expr) -> Expr:

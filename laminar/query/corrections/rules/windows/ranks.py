@@ -22,18 +22,18 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import pyarrow as pa
 
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
-from laminar.query.corrections.algebra.calls import Call, Calls, Key
+from laminar.query.corrections.algebra.calls import RUNNING_ROWS, Call, Calls, Key
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, Join, Project, Relation, Window
 
-_RUNNING: Final = "ROWS BETWEEN UNBOUNDED PRECEDING AND CURRENT ROW"
 _TO_UNSIGNED: Final = "arrow_cast({0}, 'UInt64')"
 
 _BASE_FUNCTIONS: Final = {
@@ -91,7 +91,7 @@ def append_ranks(rows: Relation, calls: Calls, catalog: Catalog) -> Relation:
     for output, call in calls:
         order = call.order
         if call.name == "cume_dist":  # the rank in reverse counts the rows after all peers
-            order = tuple(Key(key.value, not key.descending, not key.nulls_first) for key in order)
+            order = tuple(map(Key.reversed, order))
         calls_by_order[order] += ((output, call),)
     for order in sorted(calls_by_order, key=len):  # OVER () numbers the rows before they move
         rows = _rank_by(rows, order, calls_by_order[order], catalog)
@@ -100,9 +100,9 @@ def append_ranks(rows: Relation, calls: Calls, catalog: Catalog) -> Relation:
 
 def _rank_by(rows: Relation, order: tuple[Key, ...], calls: Calls, catalog: Catalog) -> Relation:
     names = dict.fromkeys(_BASE_FUNCTIONS[call.name] for _, call in calls)
-    local_calls = [Call(name, order=order, frame=_RUNNING).with_result_column() for name in names]
-    local_ranks = {call.name: column for column, call in local_calls}
-    window = Window(rows, tuple(local_calls))
+    local_calls = (Call(name, order=order, frame=RUNNING_ROWS) for name in names)
+    window = Window(rows, tuple(map(Call.with_result_column, local_calls)))
+    local_ranks = {call.name: column for column, call in window.calls}
     number = Column("range", pa.int64())
     stored_items = ((number, ex.number(0)), *rel.passthrough_items(window.columns))
     items = list(rel.passthrough_items(rows.columns))
@@ -135,14 +135,14 @@ def _offsets(ranked: RankedRanges, dense_rank: Column | None) -> Relation:
         counts.append(Call("max", (ex.signed(dense_rank),)).with_result_column())
     ranges: Aggregate = rel.aggregated(ranked, counts, [number])
 
-    total_rows, total_call = Call("sum", (ranges.call_columns[0],), frame="").with_result_column()
-    sums = [(total_rows, total_call)]
-    values: list[Expr] = [number, total_rows]
+    row_count = ranges.call_columns[0]
+    sums = [Call("sum", (row_count,), frame="")]
     for count in ranges.call_columns:
-        running = Call("sum", (count,), order=(Key(number),), frame=_RUNNING).with_result_column()
-        sums.append(running)
-        values.append(_formula("({0} - {1})", running[0], count))
-    return rel.renamed(Window(ranges, tuple(sums)), values)
+        sums.append(Call("sum", (count,), order=(Key(number),), frame=RUNNING_ROWS))
+    window = Window(ranges, tuple(map(Call.with_result_column, sums)))
+    total_rows, *running = window.call_columns
+    earlier = map(partial(_formula, "({0} - {1})"), running, ranges.call_columns)
+    return rel.renamed(window, [number, total_rows, *earlier])
 
 
 def _result(call: Call, rank: Expr, total_rows: Expr, catalog: Catalog) -> Expr:

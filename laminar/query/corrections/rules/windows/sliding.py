@@ -3,9 +3,9 @@
 DataFusion subtracts each row that leaves the frame. That does not undo a NaN, an infinity, or the
 rounding after a large value: the sum of 1 and 2 is 0 once 1e20 has passed through the frame.
 
-Sums of floats, averages of 64-bit integers, and moments use fixed point (:mod:`.sums`,
-:mod:`.moments`). A value that does not fit restarts the query. A short frame then uses a list of
-its values, as in ``array_sum(array_agg(x) OVER w)``, and any other frame fails the query.
+Sums of floats, averages of 64-bit integers, and :mod:`.moments` use :mod:`.fixed_point`. A value
+that does not fit restarts the query. A short frame then uses a list of its values, as in
+``array_sum(array_agg(x) OVER w)``, and any other frame fails the query.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.windows import moments
-from laminar.query.corrections.rules.windows.sums import exact_sliding_sum
+from laminar.query.corrections.rules.windows.fixed_point import exact_sliding_sum
 
 LISTED_ROWS_MAX: Final = 100
 """The longest frame for which adding all values again for each row is affordable."""
