@@ -12,13 +12,11 @@ The modules, from the API down::
     function_methods  the methods of a context that call a function
     keywords          the types and documentation of all keyword arguments
 
-    call              what the calls of queries and functions share
     sql_call          one call of ``Context.sql``, from its arguments to its result
     statement_runner  runs each statement: CREATE, DROP, SHOW TABLES or a query
     function_call     one call of such a method, from its arguments to its result
-    function_inputs   decides which tables and other data the function receives
 
-    state             the catalog, storage and job runner that all calls share
+    state             what all calls share: the catalog, storage, job runner and common arguments
     catalog           the inputs, tables and views, by name
     storage           the files of tables, and of inputs that were in memory
     runner            sizes the workers for a job, and runs the job

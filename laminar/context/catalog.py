@@ -7,14 +7,16 @@ the context has stored. Both are entries, whose rows are in files. A *view* is o
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
 import pyarrow as pa
 
+from laminar.batch.request.inputs import STREAM
 from laminar.batch.request.spec import NamedInput
 from laminar.errors import ConfigError
+from laminar.io.input_options import InputOptions
 from laminar.query.table_names import may_read
 from laminar.query.views import Views
 from laminar.support.paths import is_uri
@@ -81,6 +83,15 @@ class Catalog:
             if existing_name.lower() == name.lower():
                 return existing_name, kind
         return name, None
+
+    def inputs_named(self, names: Iterable[str]) -> Iterator[NamedInput]:
+        """The inputs for those ``names`` that exist. A view has ``STREAM`` in place of files."""
+        for name in names:
+            if entry := self.entries.get(name):
+                entry.check_working_directory()
+                yield entry.input
+            elif name in self.views.names:
+                yield NamedInput(name, (STREAM,), (), InputOptions())
 
     def with_entries(self, new_entries: Iterable[CatalogEntry]) -> Catalog:
         """Return a copy with ``new_entries``, which replace entries of the same name."""

@@ -34,9 +34,8 @@ from laminar.batch.request.worker_options import WorkerKeywords, WorkerOptions
 from laminar.batch.summary import Summary
 from laminar.config.arguments import checks_arguments
 from laminar.context import keywords
-from laminar.context.call import Call
 from laminar.context.function_methods import FunctionMethods
-from laminar.context.state import ContextState
+from laminar.context.state import Call, ContextState
 from laminar.errors import ClosedError, ConfigError, JobCancelledError
 from laminar.hosting.local import LocalHost
 from laminar.support.exits import at_exit, cancel_at_exit
@@ -138,9 +137,7 @@ class Context(FunctionMethods):
     @property
     def dashboard_url(self) -> str | None:
         """The dashboard's link, with its token; ``None`` if the context has no dashboard."""
-        if self._dashboard is None:
-            return None
-        return self._dashboard.url
+        return self._dashboard.url if self._dashboard else None
 
     def close(self) -> None:
         """Stop the workers and delete the context's tables. Closing again has no effect.

@@ -22,9 +22,8 @@ from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
 from laminar.compute.function import BatchFunction, PackedFunction, identity_of, name_of
 from laminar.compute.keys import with_keys
-from laminar.context.call import Call
-from laminar.context.catalog import CatalogEntry
-from laminar.context.function_inputs import resolve_function_inputs, resolve_single_input
+from laminar.context.catalog import Catalog, CatalogEntry
+from laminar.context.state import Call
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder
 from laminar.query.statements import select_all
@@ -88,15 +87,20 @@ class FunctionCall(Call[Summary | pa.RecordBatchReader]):
 
     def _named_inputs(self) -> tuple[tuple[NamedInput, ...], Mapping[str, Data]]:
         """The inputs with their options and keys, and the data that was passed to this call."""
-        state, options = self.state, self.read_options.given
+        state, catalog = self.state, self.state.catalog
         if isinstance(self.function, BatchFunction):
-            resolved = resolve_single_input(state.catalog, self.inputs)
-            (only,) = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
-            return (with_own_options(only, self.read_options),), resolved.data
-        resolved = resolve_function_inputs(state.catalog, self.inputs, self.by, self.broadcast)
-        inputs = (*resolved.from_catalog, *state.describe_inputs(resolved.data))
-        inputs = with_keys(with_options(inputs, options), self.by, resolved.broadcast_names)
-        return inputs, resolved.data
+            names, data = _single_input(catalog, self.inputs)
+            (only,) = (*catalog.inputs_named(names), *state.describe_inputs(data))
+            return (with_own_options(only, self.read_options),), data
+        names, data = _keyed_inputs(catalog, self.inputs, self.by)
+        broadcast = [self.broadcast] if isinstance(self.broadcast, str) else list(self.broadcast)
+        if isinstance(self.broadcast, Mapping):
+            if duplicates := data.keys() & self.broadcast.keys():
+                raise ConfigError(f"both inputs and broadcast have data for {min(duplicates)!r}")
+            data |= self.broadcast
+        names = [name for name in dict.fromkeys(names + broadcast) if name not in data]
+        inputs = (*catalog.inputs_named(names), *state.describe_inputs(data))
+        return with_keys(with_options(inputs, self.read_options.given), self.by, broadcast), data
 
     def _is_resumable(self, inputs: Sequence[NamedInput]) -> bool:
         return self.out is not None and _are_files(inputs)
@@ -139,6 +143,37 @@ class FunctionCall(Call[Summary | pa.RecordBatchReader]):
         staging = self.read_options.staging
         runner = self.state.prepare_catalog_query(query, self.monitor, staging=staging)
         return replace(named_input, sources=runner.materialize(name, query).input.sources)
+
+
+def _keyed_inputs(
+    catalog: Catalog, inputs: Mapping[str, Data] | Sequence[str] | None, by: PerInput[Columns]
+) -> tuple[list[str], dict[str, Data]]:
+    """Resolve the ``inputs`` of ``map_partitions`` to names in the catalog, or to data by name."""
+    if isinstance(inputs, Mapping):
+        return [], dict(inputs)
+    kinds = catalog.kinds
+    if inputs is None:
+        all_inputs = [name for name, kind in kinds.items() if kind == "input"]
+        inputs = list(by) if isinstance(by, Mapping) else all_inputs
+    if not (inputs and kinds):
+        raise ConfigError("inputs must map names to data, or list inputs of the context")
+    for name in inputs:
+        if name not in kinds:
+            raise ConfigError(f"there is no input {name!r}: the context has {', '.join(kinds)}")
+    return list(inputs), {}
+
+
+def _single_input(catalog: Catalog, data: Data) -> tuple[list[str], dict[str, Data]]:
+    """Resolve the ``data`` of ``map_batches``. A name in ``catalog`` hides a path of that name."""
+    if isinstance(data, Mapping):
+        raise ConfigError(
+            "map_batches takes one input, so data cannot be a mapping: pass the input or its name, "
+            "or convert a dict of columns with pyarrow.table(columns)"
+        )
+    name = data[0] if isinstance(data, list | tuple) and len(data) == 1 else data
+    if isinstance(name, str) and name in catalog.kinds:
+        return [name], {}
+    return [], {"data": data}
 
 
 def _are_files(inputs: Sequence[NamedInput]) -> bool:

@@ -14,8 +14,8 @@ from laminar.batch.request.options import Columns, Name, PerInput
 from laminar.batch.summary import Summary
 from laminar.compute.function import BatchFunction, name_of
 from laminar.context import keywords
-from laminar.context.call import Call
 from laminar.context.function_call import FunctionCall
+from laminar.context.state import Call
 
 _T = TypeVar("_T")
 

@@ -19,9 +19,9 @@ from laminar.batch.request.inputs import STREAM, Data, with_options
 from laminar.batch.request.options import Name, Parameters
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.summary import Summary
-from laminar.context.call import Call
 from laminar.context.catalog import is_mentioned
 from laminar.context.engine_threads import check_engine_threads
+from laminar.context.state import Call
 from laminar.context.statement_runner import StatementRunner
 from laminar.errors import ConfigError
 from laminar.io.write.temporary_folder import temporary_folder

@@ -1,4 +1,4 @@
-"""The state that lasts from one call of a context to the next: catalog, storage and workers.
+"""What the calls of a context share: common arguments, catalog, storage and workers.
 
 Queries, functions and ``register`` prepare the user's data in the same two steps. They first
 *describe* it as named inputs, so that their arguments can be checked without reading any rows, and
@@ -8,13 +8,16 @@ then *stage* the data that is not in files.
 from __future__ import annotations
 
 import os
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from laminar.batch.report.monitor import Monitor
 from laminar.batch.request.inputs import Data, input_names, make_named_inputs
-from laminar.batch.request.options import Name, ReadOptions, WriteOptions
+from laminar.batch.request.options import CallOptions, Name, ReadOptions, WriteOptions
 from laminar.batch.request.spec import NamedInput
 from laminar.batch.request.worker_options import WorkerOptions
 from laminar.context.catalog import Catalog, CatalogEntry
@@ -26,6 +29,8 @@ from laminar.io.input_options import InputOptions
 
 if TYPE_CHECKING:  # a call of map_partitions alone does not wait for the query planner to load
     from laminar.context.statement_runner import StatementRunner
+
+_Result = TypeVar("_Result")
 
 
 class ContextState:
@@ -100,3 +105,25 @@ class ContextState:
         job = SqlJob.of(query, spec, writes_files=False, functions=udfs)
         job = job_runner.reserve_query_workers(job)
         return StatementRunner(job, self.catalog, job_runner, self.storage, staging, monitor)
+
+
+@dataclass(kw_only=True)
+class Call(ABC, Generic[_Result]):
+    """The arguments of a call, and the context on which it runs."""
+
+    state: ContextState
+    monitor: Monitor
+    call_options: CallOptions
+    read_options: ReadOptions
+    write_options: WriteOptions
+    out: Name | None = None
+    partitions: int | None = None
+
+    @property
+    def publishes(self) -> bool:
+        """Whether the result goes to the user's folder or table."""
+        return self.out is not None or self.write_options.table is not None
+
+    @abstractmethod
+    def run(self, result_cleanup: ExitStack) -> _Result:
+        """Run the call. The rows of a returned reader are in files that ``result_cleanup`` owns."""
