@@ -154,7 +154,7 @@ class Query:
     def __call__(self, /, **inputs: pa.RecordBatchReader) -> Iterator[pa.RecordBatch]:
         """Run the query on one partition, with default settings; a job plans its own."""
         from laminar.compute.map_sql.database import Database
-        from laminar.compute.map_sql.plan import QueryPlan
+        from laminar.compute.plan import QueryPlan
 
         with Database(QueryPlan()) as database:
             yield from database.run(self.sql, inputs, 1 << 30)

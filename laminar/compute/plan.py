@@ -8,7 +8,6 @@ from typing import Final
 
 from laminar.batch.request.spec import JobSpec
 from laminar.compute.batches.slices import Slice
-from laminar.compute.map_sql.plan import QueryPlan
 from laminar.io.read.plan import Division, Plan, Rules, Split
 from laminar.partition.hash_names import HashName
 
@@ -34,6 +33,17 @@ class InputPlan:
     def without_splits(self) -> InputPlan:
         """A small copy, for a stage whose tasks get their splits as arguments."""
         return replace(self, plan=replace(self.plan, splits=()))
+
+
+@dataclass(frozen=True, slots=True)
+class QueryPlan:
+    """How workers run the query of ``laminar map``."""
+
+    time_zone: str = "UTC"
+    schema: str = ""
+    """The packed schema of the result; empty if it is known only once the query has run."""
+    origins: tuple[tuple[str, int] | None, ...] = ()
+    """For each result column that keeps its type: its input, and its position there."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,10 +19,10 @@ from laminar.compute.function import Query, user_code
 from laminar.compute.map_sql.column_types import readable, restored
 from laminar.compute.map_sql.cross_partition import Inspection
 from laminar.compute.map_sql.database import Database
-from laminar.compute.map_sql.plan import QueryPlan
 from laminar.compute.map_sql.relations import Column, Origin, positional
 from laminar.compute.map_sql.syntax import Parser
 from laminar.compute.map_sql.used_columns import used_columns
+from laminar.compute.plan import QueryPlan
 from laminar.errors import ConfigError, JobError
 from laminar.io.dialects.hugging_face import features_of, with_features
 from laminar.io.nested import map_fields, with_tag

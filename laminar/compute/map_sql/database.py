@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from laminar.arrow.codec import empty_batch, size_of
 from laminar.compute.map_sql.column_types import readable, restored
-from laminar.compute.map_sql.plan import QueryPlan
+from laminar.compute.plan import QueryPlan
 from laminar.errors import FunctionError, InputError
 from laminar.io.read.where.sql import identifier, literal
 from laminar.io.schema import conform, unpack_schema

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import threading
+import time
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
@@ -18,15 +20,23 @@ from laminar.compute.plan import ComputePlan
 from laminar.compute.results.agreement import Agreement, files_of
 from laminar.compute.resume.identity import FUNCTION_CHANGED, Identity
 from laminar.compute.resume.manifest import MapManifest
-from laminar.compute.resume.saver import Saver
-from laminar.errors import FunctionError, ResumeError
+from laminar.errors import FunctionError, OutputError, ResumeError
 from laminar.io.commit.outputs import STARTS_OVER
 from laminar.io.location import display_name
 from laminar.io.naming import MANIFEST
 from laminar.io.schema import unpack_schema
+from laminar.storage.cloud.retries import no_retries_once
 from laminar.support.units import plural
 
 FLUSH_WAIT_S: Final = 5.0
+
+INTERVAL_S: Final = 1.0
+"""Google Cloud Storage replaces an object at most once a second."""
+
+UNASKED_DELAY_S: Final = 2.0
+"""Without ``resume``, a job that fails this soon after its first result leaves nothing behind."""
+
+CPU_SHARE_MAX: Final = 0.1
 
 
 class FinishedPartitions:
@@ -47,7 +57,7 @@ class FinishedPartitions:
         self._agreement = Agreement()
         self._stored_schemas: dict[tuple[str, ...], pa.Schema] = {}
         """The schema in which a table stores results, by the columns that the function returned."""
-        self._saver: Saver | None = None
+        self._saver: _Saver | None = None
 
     @property
     def rows_saved(self) -> int:
@@ -87,7 +97,7 @@ class FinishedPartitions:
             manifest.identity = self.earlier.identity or self._identity
             manifest.rules = self.earlier.rules
             await self._take_over(self.earlier, self._identity)
-        saver = self._saver = Saver(self._output, manifest, self.resumed)
+        saver = self._saver = _Saver(self._output, manifest, self.resumed)
         failure: BaseException | None = None
         try:
             yield
@@ -155,3 +165,63 @@ class FinishedPartitions:
                 "warning: the finished partitions are from Laminar 0.5, which did not record the "
                 "program's arguments; if those differed, run the job again"
             )
+
+
+class _Saver:
+    """Stores finished partitions in the background, in a manifest that starts with ``results``.
+
+    Invariant: the manifest names only durable files, and lags behind them by a few seconds at most.
+    """
+
+    def __init__(
+        self,
+        output: TaskOutput,
+        manifest: MapManifest,
+        results: Mapping[int, TaskFiles],
+    ) -> None:
+        self._count(results)
+        self._output, self._manifest, self._results = output, manifest, dict(results)
+        self._is_asked = output.destination.spec.resume
+        self._is_stale = self._is_hurried = False
+        self._error: OutputError | None = None
+        self._closing = threading.Event()
+        self._thread = threading.Thread(target=self._save_periodically, daemon=True)
+
+    def add(self, partition: int, result: TaskFiles) -> None:
+        """Raises the :class:`~laminar.errors.OutputError` of an earlier write."""
+        if self._error is not None:
+            raise self._error
+        self._results[partition], self._is_stale = result, True
+        if self._thread.ident is None and not self._closing.is_set():
+            self._thread.start()
+
+    def close(self, *, is_interrupted: bool) -> None:
+        """Store the last results. That may fail: then the manifest has the earlier ones."""
+        self._is_hurried = is_interrupted
+        self._closing.set()
+        if self._thread.ident is not None:
+            self._thread.join()
+
+    def _save_periodically(self) -> None:
+        if not self._is_asked and self._closing.wait(UNASKED_DELAY_S):
+            return
+        try:
+            with no_retries_once(lambda: self._is_hurried):
+                while not self._closing.wait(max(INTERVAL_S, self._save() / CPU_SHARE_MAX)):
+                    pass
+                self._save()
+        except OutputError as error:
+            self._error = error
+
+    def _save(self) -> float:
+        """Returns the CPU time that it took."""
+        started = time.thread_time()
+        if self._is_stale:
+            self._is_stale = False
+            results = self._results.copy()
+            self._output.save(self._manifest.encode(results), files_of(results.values()))
+            self._count(results)
+        return time.thread_time() - started
+
+    def _count(self, saved: Mapping[int, TaskFiles]) -> None:
+        self.partitions, self.rows = len(saved), sum(result.rows for result in saved.values())
