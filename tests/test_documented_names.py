@@ -34,10 +34,9 @@ LIBRARIES = {*sys.stdlib_module_names, "pyarrow", "duckdb", "polars", "datafusio
 """A dotted name that starts with one of these is looked up there."""
 
 OTHER_PRODUCTS = {
-    "Ibis": "as_interval as_unit asof_join create_database create_view re_extract read_parquet "
-    "to_parquet connection.disconnect ibis.memtable ibis.udf.scalar.pyarrow",
-    "pandas": "observed= read_pandas preserve_index= reset_index sort_values to_pandas",
-    "pyarrow": "large_string month_day_nano_interval",
+    "Ibis": "as_unit asof_join re_extract to_parquet connection.disconnect",
+    "pandas": "read_pandas preserve_index= to_pandas",
+    "pyarrow": "month_day_nano_interval",
     "DataFusion and DuckDB": "regexp_matches try_cast file_type=",
     "Dask and Ray": "--resources Client.upload_file distributed.comm.timeouts.tcp runtime_env",
     "Delta and Iceberg": "convert_to_deltalake remove_orphan_files PYICEBERG_CATALOG__PROD__URI",
@@ -45,7 +44,7 @@ OTHER_PRODUCTS = {
     "others": "copy= region= datasets.load_dataset df.repartition RESET_STREAM "
     "STOP_SENDING queued.max.messages.kbytes",
 }
-EXAMPLES = "day= month= p= run= zip= token= batch_id UserId --password benchmarks/results/NAME.json"
+EXAMPLES = "day= month= p= run= token= UserId --password benchmarks/results/NAME.json"
 """Partition folders and other names that examples make up."""
 EXEMPT = set(" ".join([*OTHER_PRODUCTS.values(), EXAMPLES]).split())
 
