@@ -6,96 +6,82 @@ Pure. They are what graphs and alerts need; ``/statistics`` has every number. Co
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from laminar.admin.statistics import NodeStatistics
 from laminar.cluster.gossip.member import MemberState
-from laminar.model import NodeId
 
 Labels: TypeAlias = tuple[str, ...]
-Found: TypeAlias = Callable[[NodeStatistics], Iterable[tuple[Labels, Any]]]
-"""Finds a metric's series: the label values of each, and its statistics object or number."""
+Samples: TypeAlias = Iterable[tuple[Labels, float]]
+"""The label values and the value of each series."""
 
 
 class Metric(NamedTuple):
     """One metric."""
 
     name: str
-    labels: Labels
     help: str
-    found: Found
-    attribute: str
-    """The attribute path of the value in the statistics; empty if ``found`` yields the value."""
+    labels: Labels
+    samples: Callable[[NodeStatistics], Samples]
 
     @property
     def is_counter(self) -> bool:
         """Whether the metric is a counter rather than a gauge."""
         return self.name.endswith("_total")
 
-    def samples(self, node: NodeStatistics) -> Iterator[tuple[Labels, float]]:
-        """The current samples: label values and value."""
-        for labels, statistics in self.found(node):
-            value = attrgetter(self.attribute)(statistics) if self.attribute else statistics
-            if value is not None:
-                yield labels, float(value)
+
+def _metric(name: str, path: str, meaning: str) -> Metric:
+    """``path`` has the attributes that lead to a value, and a ``{label}`` for a mapping's keys."""
+    labels = tuple(re.findall(r"{(\w+)}", path))
+    return Metric(name, meaning, labels, partial(_follow, path.split(".")))
 
 
-def _each(labels: Labels, found: Found, *rows: tuple[str, str, str]) -> list[Metric]:
-    """Metrics that share their series; each row has name, attribute and help text."""
-    return [Metric(name, labels, meaning, found, attribute) for name, attribute, meaning in rows]
+def _each(path: str, *rows: tuple[str, str, str]) -> list[Metric]:
+    """Metrics of the statistics at ``path``; each row has name, attribute and help text."""
+    return [_metric(name, f"{path}.{attribute}", meaning) for name, attribute, meaning in rows]
 
 
-def _members(node: NodeStatistics) -> Iterator[tuple[Labels, int]]:
+def _follow(path: Sequence[str], found: Any, labels: Labels = ()) -> Samples:
+    if found is None:  # the node lacks that part
+        return
+    if not path:
+        yield labels, float(found)
+    elif path[0].startswith("{"):
+        for key, item in found.items():
+            yield from _follow(path[1:], item, (*labels, key))
+    else:
+        yield from _follow(path[1:], getattr(found, path[0]), labels)
+
+
+def _identity(node: NodeStatistics) -> Samples:
+    yield (node.node, node.cluster, node.version), 1
+
+
+def _members(node: NodeStatistics) -> Samples:
     states = Counter(member.state for member in node.members.values())
-    for state in MemberState:
-        yield (state.value,), states[state]
+    return [((state.value,), states[state]) for state in MemberState]
 
 
-def _by_name(
-    found: Callable[[NodeStatistics], Mapping[NodeId, object] | Mapping[str, object]],
-) -> Found:
-    """One series per name."""
-    return lambda node: [((name,), statistics) for name, statistics in found(node).items()]
-
-
-def _one(found: Callable[[NodeStatistics], object | None]) -> Found:
-    """At most one series, without labels."""
-    return lambda node: [((), each)] if (each := found(node)) is not None else []
-
-
-def _sent(node: NodeStatistics) -> Iterator[tuple[Labels, object]]:
-    for peer, link in node.sender.peers.items():
-        for name, channel in link.channels.items():
-            yield (peer, name), channel
-
-
-def _received(node: NodeStatistics) -> Iterator[tuple[Labels, object]]:
-    for peer, session in node.receiver.peers.items():
-        for name, channel in session.channels.items():
-            yield (peer, name), channel
-
-
-def _certificates(node: NodeStatistics) -> Mapping[str, object]:
-    ends = {"sender": node.sender.certificates, "receiver": node.receiver.certificates}
-    return {end: found for end, found in ends.items() if found is not None}
+def _certificate_reloads(node: NodeStatistics) -> Samples:
+    for end in ("sender", "receiver"):
+        yield from _follow((end, "certificates", "reloads"), node, (end,))
 
 
 METRICS: Final[tuple[Metric, ...]] = (
-    *_each(
+    Metric(
+        "laminar_node_info",
+        "Always 1; the labels identify the node.",
         ("node", "cluster", "version"),
-        lambda node: [((node.node, node.cluster, node.version), 1)],
-        ("laminar_node_info", "", "Always 1; the labels identify the node."),
+        _identity,
     ),
-    *_each((), _one(lambda node: node.uptime_s), ("laminar_node_uptime_seconds", "", "Uptime.")),
+    _metric("laminar_node_uptime_seconds", "uptime_s", "Uptime."),
+    Metric("laminar_members", "Members in each state, including this node.", ("state",), _members),
     *_each(
-        ("state",), _members, ("laminar_members", "", "Members in each state, including this node.")
-    ),
-    *_each(
-        ("peer", "channel"),
-        _sent,
+        "sender.peers.{peer}.channels.{channel}",
         ("laminar_shuffle_sent_frames_total", "frames", "Frames queued for sending."),
         ("laminar_shuffle_send_queued_frames", "window_used_frames", "Frames not yet consumed."),
         ("laminar_shuffle_sent_bytes_total", "bytes", "Bytes of data queued for sending."),
@@ -113,8 +99,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         ),
     ),
     *_each(
-        ("peer",),
-        _by_name(lambda node: node.sender.peers),
+        "sender.peers.{peer}",
         ("laminar_shuffle_send_reconnects_total", "reconnects", "Reconnections to the peer."),
         (
             "laminar_shuffle_wire_sent_bytes_total",
@@ -133,15 +118,10 @@ METRICS: Final[tuple[Metric, ...]] = (
         ),
         ("laminar_shuffle_send_connected", "alive", "1 while connected to the peer."),
         ("laminar_shuffle_send_connections_total", "connections", "Connections to the peer."),
-        (
-            "laminar_shuffle_send_silence_seconds",
-            "silent_s",
-            "Time since the peer's last message.",
-        ),
+        ("laminar_shuffle_send_silence_seconds", "silent_s", "Time since the peer's last message."),
     ),
     *_each(
-        ("peer", "channel"),
-        _received,
+        "receiver.peers.{peer}.channels.{channel}",
         ("laminar_shuffle_received_frames_total", "frames", "Frames received."),
         (
             "laminar_shuffle_receive_credit_bytes",
@@ -158,8 +138,7 @@ METRICS: Final[tuple[Metric, ...]] = (
         ),
     ),
     *_each(
-        ("peer",),
-        _by_name(lambda node: node.receiver.peers),
+        "receiver.peers.{peer}",
         ("laminar_shuffle_receive_connected", "alive", "1 while the peer is connected."),
         ("laminar_shuffle_receive_reconnects_total", "reconnects", "Reconnections from the peer."),
         (
@@ -170,19 +149,14 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_shuffle_receive_duplicates_total", "duplicates", "Duplicate frames dropped."),
         ("laminar_shuffle_receive_connections_total", "connections", "Connections from the peer."),
     ),
-    *_each(
-        (),
-        _one(lambda node: node),
-        ("laminar_shuffle_send_memory_bytes", "sender.memory_bytes", "Memory of queued data."),
-        (
-            "laminar_shuffle_receive_memory_bytes",
-            "receiver.memory_bytes",
-            "Memory granted to senders and not yet consumed.",
-        ),
+    _metric("laminar_shuffle_send_memory_bytes", "sender.memory_bytes", "Memory of queued data."),
+    _metric(
+        "laminar_shuffle_receive_memory_bytes",
+        "receiver.memory_bytes",
+        "Memory granted to senders and not yet consumed.",
     ),
     *_each(
-        (),
-        _one(lambda node: node.retained),
+        "retained",
         ("laminar_retained_outputs", "outputs", "Retained outputs that the node holds."),
         (
             "laminar_retained_held_bytes",
@@ -199,56 +173,35 @@ METRICS: Final[tuple[Metric, ...]] = (
         ("laminar_stored_read_bytes_total", "store.read_bytes", "Bytes read from stores."),
     ),
     *_each(
-        (),
-        _one(lambda node: node.gil),
+        "gil",
         ("laminar_gil_waits_total", "waits", "Checks that found a transfer waiting for the GIL."),
         ("laminar_gil_wait_seconds", "recent_wait_s", "Longest such wait of the last minute."),
     ),
-    *_each(
-        ("reason",),
-        _by_name(lambda node: node.receiver.drops),
-        ("laminar_shuffle_drops_total", "", "Connections rejected or dropped."),
+    _metric(
+        "laminar_shuffle_drops_total", "receiver.drops.{reason}", "Connections rejected or dropped."
     ),
-    *_each(
-        (),
-        _one(lambda node: node.receiver.accept_failures),
-        (
-            "laminar_shuffle_accept_failures_total",
-            "",
-            "Failed accept calls.",
-        ),
+    _metric(
+        "laminar_shuffle_accept_failures_total", "receiver.accept_failures", "Failed accept calls."
     ),
-    *_each(
-        (),
-        _one(lambda node: node.receiver.certificates),
-        (
-            "laminar_tls_reload_failures_total",
-            "failures",
-            "Failed certificate reloads.",
-        ),
+    _metric(
+        "laminar_tls_reload_failures_total",
+        "receiver.certificates.failures",
+        "Failed certificate reloads.",
     ),
-    *_each(
+    Metric(
+        "laminar_tls_reloads_total",
+        "Reloads of changed certificate files.",
         ("end",),
-        _by_name(_certificates),
-        ("laminar_tls_reloads_total", "reloads", "Reloads of changed certificate files."),
+        _certificate_reloads,
     ),
-    *_each(
-        ("call",),
-        _by_name(lambda node: node.discovery.network_errors if node.discovery else {}),
-        ("laminar_gossip_network_errors_total", "", "Failed send, receive and resolve calls."),
+    _metric(
+        "laminar_gossip_network_errors_total",
+        "discovery.network_errors.{call}",
+        "Failed send, receive and resolve calls.",
     ),
+    _metric("laminar_keys_reload_failures_total", "keys.failures", "Failed keyring reloads."),
     *_each(
-        (),
-        _one(lambda node: node.keys),
-        (
-            "laminar_keys_reload_failures_total",
-            "failures",
-            "Failed keyring reloads.",
-        ),
-    ),
-    *_each(
-        (),
-        _one(lambda node: node.discovery),
+        "discovery",
         ("laminar_gossip_rounds_total", "gossip.rounds", "Gossip rounds started."),
         ("laminar_gossip_sent_datagrams_total", "gossip.datagrams_sent", "Datagrams sent."),
         (
@@ -274,11 +227,7 @@ METRICS: Final[tuple[Metric, ...]] = (
             "gossip.bytes_received",
             "Bytes of datagrams received, including rejected ones.",
         ),
-        (
-            "laminar_gossip_suspicions_total",
-            "gossip.suspicions",
-            "Members marked as suspect.",
-        ),
+        ("laminar_gossip_suspicions_total", "gossip.suspicions", "Members marked as suspect."),
         ("laminar_gossip_deaths_total", "gossip.deaths", "Members declared dead."),
         (
             "laminar_gossip_tick_lateness_seconds",
@@ -286,37 +235,24 @@ METRICS: Final[tuple[Metric, ...]] = (
             "Delay of the latest gossip tick.",
         ),
     ),
-    *_each(
-        ("reason",),
-        _by_name(lambda node: node.discovery.gossip.drops if node.discovery else {}),
-        (
-            "laminar_gossip_drops_total",
-            "",
-            "Datagrams rejected in whole or in part.",
-        ),
+    _metric(
+        "laminar_gossip_drops_total",
+        "discovery.gossip.drops.{reason}",
+        "Datagrams rejected in whole or in part.",
+    ),
+    _metric(
+        "laminar_bus_queued_bytes",
+        "bus.peers.{peer}.queued_bytes",
+        "Bytes of control messages queued for sending.",
+    ),
+    _metric(
+        "laminar_bus_drops_total", "bus.drops.{reason}", "Control messages that were not delivered."
+    ),
+    _metric(
+        "laminar_etcd_up", "etcd.up", "1 while this node's etcd lease is valid, 0 during an outage."
     ),
     *_each(
-        ("peer",),
-        _by_name(lambda node: node.bus.peers),
-        (
-            "laminar_bus_queued_bytes",
-            "queued_bytes",
-            "Bytes of control messages queued for sending.",
-        ),
-    ),
-    *_each(
-        ("reason",),
-        _by_name(lambda node: node.bus.drops),
-        ("laminar_bus_drops_total", "", "Control messages that were not delivered."),
-    ),
-    *_each(
-        (),
-        _one(lambda node: node.etcd),
-        ("laminar_etcd_up", "up", "1 while this node's etcd lease is valid, 0 during an outage."),
-    ),
-    *_each(
-        (),
-        _one(lambda node: node.consensus),
+        "consensus",
         ("laminar_consensus_term", "term", "The current Raft term of this voter."),
         (
             "laminar_consensus_has_quorum",
@@ -324,25 +260,16 @@ METRICS: Final[tuple[Metric, ...]] = (
             "1 while this voter is in contact with a leader, 0 without a quorum.",
         ),
         ("laminar_consensus_leads", "leads", "1 while this node is the Raft leader."),
-        (
-            "laminar_consensus_committed_entries_total",
-            "commit_index",
-            "Committed log entries.",
-        ),
+        ("laminar_consensus_committed_entries_total", "commit_index", "Committed log entries."),
         ("laminar_consensus_log_bytes", "log_bytes", "The size of the log on disk."),
     ),
-    *_each(
-        ("peer",),
-        _by_name(lambda node: node.consensus.lag if node.consensus else {}),
-        (
-            "laminar_consensus_lag_entries",
-            "",
-            "Replication lag, reported by the leader.",
-        ),
+    _metric(
+        "laminar_consensus_lag_entries",
+        "consensus.lag.{peer}",
+        "Replication lag, reported by the leader.",
     ),
     *_each(
-        ("job",),
-        _by_name(lambda node: node.jobs),
+        "jobs.{job}",
         (
             "laminar_job_read_rows_total",
             "rows_read",
@@ -372,11 +299,7 @@ METRICS: Final[tuple[Metric, ...]] = (
             "checkpoint_s",
             "Duration of the last checkpoint.",
         ),
-        (
-            "laminar_job_checkpoint_bytes",
-            "checkpoint_bytes",
-            "Total size of the last checkpoint.",
-        ),
+        ("laminar_job_checkpoint_bytes", "checkpoint_bytes", "Total size of the last checkpoint."),
         (
             "laminar_job_checkpoint_timestamp_seconds",
             "checkpoint_at",
