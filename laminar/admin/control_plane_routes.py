@@ -28,8 +28,8 @@ class ControlPlaneRoutes:
             web.delete("/metadata/{key:.+}", self.change),
             web.get("/backup", self.backup, allow_head=False),
             web.get("/voters", self.voters, allow_head=False),
-            web.put("/voters/{node}", self.add_voter),
-            web.delete("/voters/{node}", self.remove_voter),
+            web.put("/voters/{node}", self.voters),
+            web.delete("/voters/{node}", self.voters),
         ]
 
     async def scan(self, request: web.Request) -> web.StreamResponse:
@@ -64,15 +64,10 @@ class ControlPlaneRoutes:
         return web.Response(body=await self._node.voters.backup(local=local))
 
     async def voters(self, request: web.Request) -> web.Response:
+        """The status of the voters, after adding or removing one if the method says so."""
         parameters_of(request)
-        return json_response(await self._node.voters.status())
-
-    async def add_voter(self, request: web.Request) -> web.Response:
-        parameters_of(request)
-        await self._node.voters.add(node_id(request.match_info["node"]))
-        return json_response(await self._node.voters.status())
-
-    async def remove_voter(self, request: web.Request) -> web.Response:
-        parameters_of(request)
-        await self._node.voters.remove(node_id(request.match_info["node"]))
-        return json_response(await self._node.voters.status())
+        voters = self._node.voters
+        if request.method != "GET":
+            change = voters.add if request.method == "PUT" else voters.remove
+            await change(node_id(request.match_info["node"]))
+        return json_response(await voters.status())
