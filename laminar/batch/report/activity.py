@@ -75,6 +75,8 @@ def _headline(
     if spec is not None and spec.seed is not None:
         title += f" with seed {spec.seed}"
     state = call.outcome or snapshot.phase
+    if state == "shuffling" and snapshot.computed and snapshot.computed[0]:
+        state = "running"  # a map stays in that phase while it calls its function
     if call.error:
         first_line, _, _ = sanitize(call.error).partition("\n")
         state = f"{call.outcome}: {first_line.removesuffix(':')}"
@@ -84,7 +86,8 @@ def _headline(
     if read is not None and written is not None:
         done = (read + written) / 2  # reading and writing each count as half of the work
     left_s = None
-    if done and not call.outcome:
+    # The calls of a function can take any time, so what has been read says nothing about them.
+    if done and not call.outcome and snapshot.computed is None:
         left_s = snapshot.seconds * (1 - done) / done
     return Headline(
         title=sanitize(title),
@@ -168,6 +171,7 @@ def _totals(snapshot: Snapshot) -> Iterator[Figure]:
 
 
 def _worker_rows(snapshot: Snapshot) -> Iterator[WorkerRow]:
+    has_sent = any(worker and worker.bytes_sent for worker in snapshot.workers)
     workers = zip(snapshot.workers, snapshot.silent_s, strict=False)
     for number, (last_report, silent_s) in enumerate(workers):
         progress = last_report or _STARTING_WORKER
@@ -176,7 +180,8 @@ def _worker_rows(snapshot: Snapshot) -> Iterator[WorkerRow]:
         if not _is_query(snapshot):  # the workers of a query do not count the rows that they read
             figures.append(Figure("read", progress.rows_read, "rows"))
             figures.append(Figure("wrote", progress.rows_written, "rows"))
-        figures.append(Figure("sent", progress.bytes_sent, "bytes"))
+        if has_sent:
+            figures.append(Figure("sent", progress.bytes_sent, "bytes"))
         figures.append(Figure("memory", progress.rss_bytes, "bytes"))
         yield WorkerRow(_worker_name(number), state, tuple(figures))
 

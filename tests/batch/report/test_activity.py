@@ -46,6 +46,12 @@ def test_progress_uses_bytes_if_the_row_count_is_unknown():
     assert (headline.read, headline.written) == (0.35, None)
 
 
+def test_a_function_whose_input_is_read_has_no_time_left():
+    headline = run_activity(SPEC, replace(NOW, rows_total=600, computed=(4, 16)), CALL).headline
+    assert (headline.read, headline.written, headline.left_s) == (1, 0.25, None)
+    assert headline.state == "running"
+
+
 def test_the_headline_shows_the_final_state():
     headline = run_activity(SPEC, NOW, CallState("shuffle", "failed", "no space")).headline
     assert (headline.state, headline.ended, headline.left_s) == ("failed: no space", True, None)
