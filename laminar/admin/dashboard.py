@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from typing import Final
 
 import anyio
@@ -42,6 +42,15 @@ class Dashboard:
         """Take a sample now."""
         self._latest = self._sample()
         return self._latest
+
+    @contextmanager
+    def showing(self, sample: Callable[[], Overview]) -> Iterator[None]:
+        """Serve other overviews within the block."""
+        original, self._sample = self._sample, sample
+        try:
+            yield
+        finally:
+            self._sample = original
 
     async def end(self) -> None:
         """Send the final overview to all watchers."""

@@ -31,15 +31,9 @@ def node_activity(node: NodeStatistics) -> Activity:
     }
     for bytes_by_peer in (sent, unencoded, received, unconsumed):
         bytes_by_peer[node.node] = sum(bytes_by_peer.values())
-    jobs = node.jobs.values()
-    rows = (
-        Figure("rows read", sum(job.rows_read for job in jobs), "rows"),
-        Figure("rows written", sum(job.rows_written for job in jobs), "rows"),
-    )
     return Activity(
         headline=Headline(f"node {node.node}", "running", node.uptime_s),
         totals=(
-            *(rows if jobs else ()),
             Figure("sent", sent[node.node], "bytes"),
             Figure("before compression", unencoded[node.node], "bytes"),
             Figure("received", received[node.node], "bytes"),
@@ -87,10 +81,6 @@ def _is_full(channel: ChannelStatistics) -> bool:
 
 
 def _notes(node: NodeStatistics) -> Iterator[str]:
-    for name, job in sorted(node.jobs.items()):
-        text = f"job {name}: {job.workers} workers, checkpoint {job.checkpoint}"
-        behind = "" if job.lag_s is None else f", {job.lag_s:,.1f} s behind"
-        yield f"{text} took {job.checkpoint_s:.1f} s{behind}"
     for state in (MemberState.SUSPECT, MemberState.DEAD):
         found = [name for name, member in sorted(node.members.items()) if member.state is state]
         if found:

@@ -106,6 +106,34 @@ class StageView:
 
 
 @dataclass(frozen=True, slots=True)
+class StepView:
+    """A source, stateful step or sink of a streaming job. What is not measured is None."""
+
+    number: int
+    name: str
+    details: str
+    inputs: tuple[int, ...]
+    rows_in: int
+    rows_out: int | None
+    rows_per_s: float | None
+    busy: float | None
+    blocked: float | None
+    """These two are the highest fraction of any worker's time."""
+    watermark: str | None
+    lag_s: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointView:
+    """A committed checkpoint of a streaming job."""
+
+    id: int
+    age_s: float
+    duration_s: float
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
 class TaskLane:
     """The attempts of one worker. Those in a row do not overlap."""
 
@@ -129,7 +157,7 @@ class Headline:
     ended: bool = False
     """Whether this is the final update."""
     is_job: bool = False
-    """A batch job, whose page omits the panels without data."""
+    """A job, whose page omits the panels without data."""
     subtitle: str = ""
     planning_s: float = 0.0
     """The time before :attr:`seconds` began."""
@@ -153,8 +181,10 @@ class Activity:
     """By worker, in the order of their start."""
     graph: tuple[StageView, ...] = ()
     limit: str = ""
-    """One sentence on what has limited a batch job."""
+    """One sentence on what limits a job."""
     error: str = ""
+    steps: tuple[StepView, ...] = ()
+    checkpoints: tuple[CheckpointView, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,8 +231,10 @@ class Overview:
     """One for each of ``workers``, in a job that has tasks."""
     graph: tuple[StageView, ...] = ()
     limit: str = ""
-    """One sentence on what has limited a batch job."""
+    """One sentence on what limits a job."""
     error: str = ""
+    steps: tuple[StepView, ...] = ()
+    checkpoints: tuple[CheckpointView, ...] = ()
 
 
 class Recorder:
@@ -239,6 +271,8 @@ class Recorder:
             graph=activity.graph,
             limit=activity.limit,
             error=activity.error,
+            steps=activity.steps,
+            checkpoints=activity.checkpoints,
             tasks=tuple(
                 _lane(worker.name, activity.attempts.get(worker.name, ()))
                 for worker in (workers if activity.attempts else ())

@@ -12,7 +12,10 @@ import msgspec
 
 from laminar.admin.overview import Overview
 
-_PARTS: Final = {"style": ("style.css",), "script": ("elements.js", "stages.js", "dashboard.js")}
+_PARTS: Final = {
+    "style": ("style.css",),
+    "script": ("elements.js", "stages.js", "steps.js", "dashboard.js"),
+}
 
 
 @cache

@@ -10,9 +10,7 @@ from laminar.admin.control_plane_routes import ControlPlaneRoutes
 from laminar.admin.dashboard import Dashboard
 from laminar.admin.exposition import Exposition
 from laminar.admin.middleware import error_response, json_response
-from laminar.admin.node_activity import node_activity
 from laminar.admin.node_interface import ServedNode
-from laminar.admin.overview import Recorder
 from laminar.admin.parameters import flag, number, parameters_of
 from laminar.admin.watch_stream import Watchers
 from laminar.cluster.gossip.member import MemberState
@@ -43,13 +41,12 @@ GET /voters                  the voters and their lag; PUT and DELETE /voters/NO
 class Routes:
     """The handlers of one node's server."""
 
-    def __init__(self, node: ServedNode, watchers: Watchers) -> None:
+    def __init__(self, node: ServedNode, watchers: Watchers, dashboard: Dashboard) -> None:
         self._node = node
         self._watchers = watchers
         self._exposition = Exposition(node.statistics)
         self._control_plane = ControlPlaneRoutes(node, watchers)
-        recorder = Recorder()
-        self._dashboard = Dashboard(lambda: recorder.add(node_activity(node.statistics())))
+        self._dashboard = dashboard
 
     def table(self) -> list[web.RouteDef]:
         """The route table."""

@@ -12,9 +12,12 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from laminar.admin.access import Access
+from laminar.admin.dashboard import Dashboard
 from laminar.admin.link import link_to
 from laminar.admin.middleware import guard
+from laminar.admin.node_activity import node_activity
 from laminar.admin.node_interface import ServedNode
+from laminar.admin.overview import Recorder
 from laminar.admin.routes import Routes
 from laminar.admin.watch_stream import Watchers
 from laminar.config import ADMIN_ADDR, AdminConfig
@@ -164,9 +167,11 @@ class Admin(HttpServer):
 
         Raises :class:`~laminar.errors.ConfigError` for an invalid address.
         """
+        recorder = Recorder()
+        self.dashboard = Dashboard(lambda: recorder.add(node_activity(node.statistics())))
 
         def table(watchers: Watchers) -> list[web.RouteDef]:
-            return Routes(node, watchers).table()
+            return Routes(node, watchers, self.dashboard).table()
 
         label = f"the full state of {node.id}"
         super().__init__(listen, table, label, config or AdminConfig(), node.keyring)

@@ -6,11 +6,9 @@ from laminar.shuffle.statistics import ReceiverStatistics
 from tests.admin.snapshots import EMPTY, FULL, PEER, RECEIVED
 
 
-def test_activity_summarises_peers_and_jobs():
+def test_activity_summarises_peers():
     found = node_activity(FULL)
     assert [(total.name, total.value) for total in found.totals] == [
-        ("rows read", 101),
-        ("rows written", 102),
         ("sent", 24),
         ("before compression", 25),
         ("received", 13),
@@ -23,10 +21,7 @@ def test_activity_summarises_peers_and_jobs():
     for worker in found.workers[:2]:  # all traffic is with b
         assert [figure.value for figure in worker.figures] == [24, 25, 13, 14]
     assert found.waited_s == {("a", "b"): 7.5}
-    assert found.notes == (
-        "job sums: 104 workers, checkpoint 107 took 108.5 s, 106.5 s behind",
-        "1 dead: c",
-    )
+    assert found.notes == ("1 dead: c",)
 
 
 def test_activity_of_a_single_node():

@@ -106,7 +106,7 @@ function show(overview) {
   const title = clipped(headline.title.trim().replace(/\s+/g, " "), TITLE_LENGTH_MAX);
   const planning = headline.planning_s >= .1 ? ` (${duration(headline.planning_s)} of it planning)` : "";
   const state = [overview.error ? "failed" : headline.state, duration(headline.planning_s + headline.seconds) + planning, headline.subtitle];
-  document.title = (headline.read === null || headline.ended ? "" : `${percent(headline.read)} `) + title;
+  document.title = (headline.read === null || headline.ended ? "" : `${percent(headline.written ?? headline.read)} `) + title;
   at("state").textContent = state.filter(Boolean).join(" · ");
   fill("title", showText, title);
   fill("query", showText, title === headline.title.trim() ? "" : headline.title.replace(/^\s*\n|\s+$/g, ""));
@@ -114,7 +114,10 @@ function show(overview) {
   fill("limit", showText, overview.limit);
   fill("progress", showProgress, headline);
   fill("findings", findings => findings.map(showFinding), overview.findings);
-  fill("graph", showGraph, overview.graph);
+  if (overview.steps.length) fill("graph", showGraph, "Steps", overview.steps.map(stepBox));
+  else fill("graph", showGraph, "Stages", overview.graph.map(stageBox));
+  fill("steps", showSteps, overview.steps, headline.ended);
+  fill("checkpoints", showCheckpoints, overview.checkpoints);
   fill("tasks", showTasks, overview.tasks, headline.seconds);
   fill("stages", showStageTimes, overview.graph);
   fill("series", (series, times) => series.map(one => showSeries(one, times)), overview.series.filter(({ total }) => total.value || !is_job), overview.times);

@@ -24,9 +24,27 @@ function levelsOf(stages) {
   return levels.reverse();
 }
 
-function showGraph(stages) {
-  if (!stages.length) return [];
-  const levels = levelsOf(stages), breadth = Math.max(...levels.map(level => level.length));
+// An arrow that skips a level gets a place of its own there, or it would seem to start at a box that hides it.
+function withPassages(stages) {
+  const levels = levelsOf(stages), depthOf = number => levels.findIndex(level => level.some(stage => stage.number === number));
+  const all = new Map();
+  const from = (input, depth) => {
+    if (depthOf(input) < 0 || depthOf(input) >= depth) return input;
+    const number = `${input} at ${depth}`;
+    all.set(number, { number, inputs: [from(input, depth - 1)] });
+    return number;
+  };
+  for (const stage of stages) {
+    const inputs = stage.inputs.map(input => from(input, depthOf(stage.number) - 1));
+    all.set(stage.number, { ...stage, inputs });
+  }
+  return [...all.values()];
+}
+
+// Each box has a `number`, the numbers of its `inputs`, and three `lines` of text.
+function showGraph(heading, boxes) {
+  if (!boxes.length) return [];
+  const stages = withPassages(boxes), levels = levelsOf(stages), breadth = Math.max(...levels.map(level => level.length));
   const isSideways = levels.length <= LEVELS_IN_A_ROW && innerWidth > 700;
   const [stepX, stepY] = [BOX.width + BOX.across, BOX.height + BOX.down];
   const places = new Map(levels.flatMap((level, depth) => level.map((stage, index) => {
@@ -35,7 +53,7 @@ function showGraph(stages) {
   })));
   const [columns, rows] = isSideways ? [levels.length, breadth] : [breadth, levels.length];
   const [width, height] = [columns * stepX - BOX.across + 2, rows * stepY - BOX.down + 2];
-  const graph = make("svg.plan", { viewBox: `-1 -1 ${width} ${height}`, width, height, role: "img", "aria-label": "arrows from each stage to those that read it" },
+  const graph = make("svg.plan", { viewBox: `-1 -1 ${width} ${height}`, width, height, role: "img", "aria-label": "arrows in the direction of the rows" },
     arrowTip("reads"));
   for (const stage of stages) for (const input of stage.inputs.filter(number => places.has(number))) {
     const [[fromX, fromY], [toX, toY]] = [places.get(input), places.get(stage.number)];
@@ -43,20 +61,35 @@ function showGraph(stages) {
     const path = isSideways
       ? `M${fromX + BOX.width},${fromY + middleY} C${toX - 16},${fromY + middleY} ${toX - 32},${toY + middleY} ${toX},${toY + middleY}`
       : `M${fromX + middleX},${fromY + BOX.height} C${fromX + middleX},${toY} ${toX + middleX},${toY - BOX.down} ${toX + middleX},${toY}`;
-    graph.append(make("path.edge", { d: path, "marker-end": "url(#reads)" }));
+    const across = isSideways ? `h${BOX.width}` : `v${BOX.height}`;
+    graph.append(make("path.edge", stage.lines ? { d: path, "marker-end": "url(#reads)" } : { d: `${path} ${across}` }));
   }
-  for (const stage of stages) {
-    const [x, y] = places.get(stage.number);
-    graph.append(make(`svg.${colourOf(stage.number)}`, { x, y, width: BOX.width, height: BOX.height }, make("title", {}, stage.description),
+  for (const stage of boxes) {
+    const [x, y] = places.get(stage.number), [name, description, figures] = stage.lines;
+    graph.append(make(`svg.${colourOf(stage.number)}`, { x, y, width: BOX.width, height: BOX.height }, make("title", {}, `${name}\n${description}`),
       make("rect.box", { width: BOX.width, height: BOX.height, rx: 4 }), make("rect", { width: 5, height: BOX.height }),
-      make("text.name", { x: 13, y: 19 }, `stage ${stage.number} · ${tasksOf(stage)}`),
-      make("text", { x: 13, y: 37 }, clipped(stage.description, 32)),
-      make("text.soft", { x: 13, y: 55 }, [...outputOf(stage), duration(stage.seconds)].join(" · "))));
+      make("text.name", { x: 13, y: 19 }, clipped(name, 30)),
+      make("text", { x: 13, y: 37 }, clipped(description, 32)),
+      make("text.soft", { x: 13, y: 55 }, figures)));
   }
-  return [make("h2", {}, "Stages"), make("div.wide", {}, graph)];
+  return [make("h2", {}, heading), make("div.wide", {}, graph)];
 }
 
 const outputOf = ({ rows, size_bytes }) => rows || size_bytes ? [`${short(rows, "rows")} row${rows === 1 ? "" : "s"}`, short(size_bytes, "bytes")] : [];
+const stageBox = stage => ({ ...stage,
+  lines: [`stage ${stage.number} · ${tasksOf(stage)}`, stage.description, [...outputOf(stage), duration(stage.seconds)].join(" · ")] });
+
+// A value, and under it a bar of the length `share`, 0 to 1.
+function withBar(text, share) {
+  const bar = make("b.share");
+  bar.style.width = `${share * 3}rem`;
+  return [text, bar];
+}
+
+// A row for a stage or a step. Each cell is a list of its contents.
+const numberedRow = (number, description, names, cells) => make(`tr.${colourOf(number)}`, {},
+  make("td", {}, swatch("swatch", String(number))), make("td", {}, ...description),
+  ...cells.map((cell, index) => make("td", { "data-name": names[index] }, ...cell)));
 
 function showStageTimes(stages) {
   const timed = stages.filter(stage => stage.tasks_finished);
@@ -68,13 +101,8 @@ function showStageTimes(stages) {
     const cells = [
       [count(stage.rows)], [short(stage.size_bytes, "bytes")], ...isSpilled ? [[short(stage.spilled_bytes, "bytes")]] : [],
       [duration(stage.median_s)], [duration(stage.largest_s), make("small", { title: stage.largest_task }, clipped(stage.largest_task, 26))],
-      ...Object.values(stage.phases).map(seconds => {
-        const share = make("b.share");
-        share.style.width = `${seconds / longest * 3}rem`;
-        return seconds ? [duration(seconds), share] : ["–"];
-      })];
-    return make(`tr.${colourOf(stage.number)}`, {}, make("td", {}, swatch("swatch", String(stage.number))), make("td", {}, stage.description),
-      ...cells.map((cell, index) => make("td", { "data-name": names[index] }, ...cell)));
+      ...Object.values(stage.phases).map(seconds => seconds ? withBar(duration(seconds), seconds / longest) : ["–"])];
+    return numberedRow(stage.number, [stage.description], names, cells);
   });
   return [make("h2", {}, "Time of the tasks in each stage"), make("div.wide", {}, table(["stage", "", ...names], rows))];
 }

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from laminar.admin.client import AdminClient
-from laminar.admin.overview import Figure, Headline, Overview, Partitions, Series, Wait
+from laminar.admin.overview import Figure, Headline, Overview, Partitions, Series, StepView, Wait
 from laminar.cli.admin_request import admin_request
 from laminar.cli.display import bar
 from laminar.cli.text import printable, table
@@ -74,6 +74,12 @@ def render(overview: Overview) -> list[str]:
     lines = [state.rstrip(), *_progress(head), ""]
     lines += [f"! {finding}" for finding in (overview.limit, *overview.findings) if finding]
     lines += table([_series(series) for series in overview.series])
+    if overview.steps:
+        header = ("STEP", "ROWS IN", "ROWS OUT", "BUSY", "BLOCKED", "WATERMARK", "LAG")
+        lines += ["", *table([header, *map(_step, overview.steps)])]
+    for checkpoint in overview.checkpoints[:1]:
+        took = f"{duration(checkpoint.duration_s)}, {size(checkpoint.size_bytes)}"
+        lines += ["", f"checkpoint {checkpoint.id} ({took}), {duration(checkpoint.age_s)} ago"]
     if overview.partitions is not None:
         lines += ["", _partitions(overview.partitions)]
     if overview.workers:
@@ -117,6 +123,18 @@ def _partitions(found: Partitions) -> str:
     return (
         f"{plural(found.count, 'partition')} of {count(average)} rows on average, the largest is "
         f"{found.largest} with {count(found.largest_rows)}  {steps(found.bars)}"
+    )
+
+
+def _step(step: StepView) -> tuple[str, ...]:
+    return (
+        f"{step.number} {step.name}",
+        count(step.rows_in),
+        "-" if step.rows_out is None else count(step.rows_out),
+        "-" if step.busy is None else f"{step.busy:.0%}",
+        "-" if step.blocked is None else f"{step.blocked:.0%}",
+        step.watermark or "-",
+        "-" if step.lag_s is None else duration(step.lag_s),
     )
 
 

@@ -90,7 +90,7 @@ async def run_in_turn(
                     break
                 report(f"{node.id} is running the job {name!r}")
                 try:
-                    progress = await _run_until_taken(claim, begin, outcome)
+                    progress = await _run_until_taken(node, claim, begin, outcome)
                 except Exception as error:
                     if not isinstance(root_cause(error), JobTakenError):
                         raise
@@ -111,7 +111,9 @@ async def _wait_for_turn(claim: JobClaim, outcome: Outcome) -> bool:
     return False
 
 
-async def _run_until_taken(claim: JobClaim, begin: Begin, outcome: Outcome) -> Progress | None:
+async def _run_until_taken(
+    node: Node, claim: JobClaim, begin: Begin, outcome: Outcome
+) -> Progress | None:
     async def give_way() -> None:
         await claim.wait_taken()
         raise JobTakenError("another node has claimed the job")
@@ -123,7 +125,7 @@ async def _run_until_taken(claim: JobClaim, begin: Begin, outcome: Outcome) -> P
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(give_way)
         try:
-            progress = await supervisor.run()
+            progress = await supervisor.run(node)
         finally:
             if isinstance(supervisor.failure, WorkerError):  # the next node would fail too
                 await anyio.to_thread.run_sync(outcome.fail, str(supervisor.failure))

@@ -10,13 +10,12 @@ import math
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Final
 
 import anyio
 
-from laminar.admin.link import print_link
 from laminar.admin.statistics import JobStatistics
 from laminar.checkpoint.job import Job as CoordinatedJob
 from laminar.checkpoint.log import JobLog
@@ -114,7 +113,7 @@ class Supervisor:
         self._config = config
         self._show = show
         self._host = host
-        self._admin = admin
+        self._admin = None if admin == "none" else admin
         self._pool = JobWorkers(host, self._assign, report, worker_arguments)
         # The pool replaces stopped workers, so links wait for one that is only busy.
         self._shuffle = ShuffleConfig(cluster=f"laminar-flow-{name}", busy_timeout_s=math.inf)
@@ -125,8 +124,8 @@ class Supervisor:
         self._acknowledging = anyio.Lock()
         self._began = time.monotonic()
 
-    async def run(self) -> Progress:
-        """Run the job and return its final progress.
+    async def run(self, leader: Node | None = None) -> Progress:
+        """Run the job and return its final progress. ``leader`` has claimed it, with failover.
 
         Raises :class:`~laminar.errors.JobError` if the job fails.
         """
@@ -134,12 +133,10 @@ class Supervisor:
             silent_node(),
             self._host as host,
             Node(self._own_config(host.network)) as node,
+            self._dashboard(node, leader),
             anyio.create_task_group() as tasks,
         ):
-            if node.admin_url is not None:
-                print_link(node.admin_url)
             self._seeds = (node.local_addr,)
-            node.jobs[self._name] = self._progress
             tasks.start_soon(self._pool.run, WorkerLinks(node))
             members = await self._pool.members()
             self._job = job = CoordinatedJob(
@@ -168,14 +165,24 @@ class Supervisor:
 
     def _own_config(self, network: WorkerNetwork) -> NodeConfig:
         shuffle = network.configure(self._shuffle)
-        return NodeConfig(
-            NAME, listen=network.listen, shuffle=shuffle, gossip=self._gossip, admin=self._admin
-        )
+        return NodeConfig(NAME, listen=network.listen, shuffle=shuffle, gossip=self._gossip)
+
+    def _dashboard(self, node: Node, leader: Node | None) -> AbstractAsyncContextManager[None]:
+        node.jobs[self._name] = self._progress
+        if self._admin is None and (leader is None or leader.admin_addr is None):
+            return nullcontext()
+        from laminar.flow.control.job_dashboard import JobDashboard
+
+        dashboard = JobDashboard(self._name, self._plan, self._pool, self._progress)
+        return dashboard.serving(node, self._admin, leader)
 
     def _assign(self, name: str) -> Assignment:
         """The assignment of the worker ``name``."""
         config = NodeConfig(name, seeds=self._seeds, shuffle=self._shuffle, gossip=self._gossip)
-        return Assignment(config, NAME, self._name, self._plan, self._store, self._config)
+        is_watched = self._pool.on_report is not None
+        return Assignment(
+            config, NAME, self._name, self._plan, self._store, self._config, is_watched
+        )
 
     async def _follow_members(self, job: CoordinatedJob, members: tuple[str, ...]) -> None:
         """Keep the job's node set equal to the live workers."""

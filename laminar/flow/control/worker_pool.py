@@ -88,6 +88,7 @@ class JobWorkers:
         """
         self.membership = WorkerMembership(host.workers)
         self.workers: dict[str, WorkerStatus] = {}
+        self.on_report: Callable[[str, Mapping[str, Any]], None] | None = None
         self._host = host
         # Packed once, so that replacements run the same code even if the files change.
         self._modules = pack_modules(is_remote=not isinstance(host, LocalHost))
@@ -188,6 +189,8 @@ class JobWorkers:
             tasks.start_soon(self._join, name, links)
         worker.watermark, worker.counts = report["watermark"], Counter(report["counts"])
         worker.link_failures = tuple(report["links"])
+        if self.on_report is not None:
+            self.on_report(name, report)
 
     async def _join(self, name: str, links: WorkerLinks) -> None:
         """Count a worker as ready once the supervisor can give it work."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -14,7 +14,7 @@ import anyio.to_thread
 from laminar.checkpoint.epoch import JobEpoch
 from laminar.checkpoint.exchange import JobExchange
 from laminar.flow.connectors.source_context import SourceContext
-from laminar.flow.execution_plan import Link, Plan
+from laminar.flow.execution_plan import Link, Plan, Stage
 from laminar.flow.operators.evolution import EvolvingState
 from laminar.flow.operators.times import BEGIN_OF_TIME, END_OF_TIME
 from laminar.flow.runtime.source_executor import SourceRun, receive_reports, send_reports
@@ -24,6 +24,7 @@ from laminar.flow.runtime.stage_core import StageCore, restore_stages
 from laminar.flow.runtime.stage_executor import StageRun
 from laminar.flow.runtime.stage_output import abandon_uncommitted, open_removed_sinks
 from laminar.flow.runtime.stage_states import AnyState, State
+from laminar.flow.runtime.step_meter import StepMeter, step_key
 from laminar.partition.keyless_partitioners import BroadcastPartitioner, SinglePartitioner
 from laminar.state.memory_guard import MemoryGuard
 
@@ -31,7 +32,8 @@ from laminar.state.memory_guard import MemoryGuard
 class Runtime:
     """Runs all stages of a plan in each epoch."""
 
-    def __init__(self, plan: Plan, node: str) -> None:
+    def __init__(self, plan: Plan, node: str, *, is_watched: bool) -> None:
+        self.is_watched = is_watched
         self._plan = plan
         self._node = node
         self._readers: list[SourceReader] = []
@@ -41,15 +43,15 @@ class Runtime:
         self._guard = MemoryGuard(1, self._sizes)
         self.counts: Counter[str] = Counter()
         """Rows ``read``, ``written`` and ``late`` on this worker, including replayed ones."""
+        self.meters: defaultdict[str, StepMeter] = defaultdict(StepMeter)
+        for sender in plan.senders if is_watched else ():
+            key = step_key("stage" if isinstance(sender, Stage) else "source", sender.name)
+            sender.outputs = self.meters[key].with_timed_functions(sender.outputs)
 
     @property
     def watermark(self) -> int | None:
         """The event time up to which this worker has read, if any."""
-        sent = []
-        for reader in self._readers:
-            timed = (branch.name for branch in reader.stage.outputs if branch.event_time)
-            sent += [reader.sent.get(name, BEGIN_OF_TIME) for name in timed]
-        watermark = min(sent, default=BEGIN_OF_TIME)
+        watermark = min((reader.watermark for reader in self._readers), default=BEGIN_OF_TIME)
         return None if watermark in (BEGIN_OF_TIME, END_OF_TIME) else watermark
 
     async def work(self, epoch: JobEpoch, neighbours: int) -> None:
@@ -80,7 +82,7 @@ class Runtime:
                 restore_stages, plan, saved, restore, self.counts
             )
             self._keep_states(cores)
-            runs = [StageRun(core, epoch, links, self.counts) for core in cores]
+            runs = [StageRun(core, epoch, links, self.counts, self.meters) for core in cores]
             sinks = {name: sink for run in runs for name, sink in run.sinks.items()}
             open_removed_sinks(epoch, sinks, is_committed=plan.is_committed)
             await anyio.to_thread.run_sync(abandon_uncommitted, epoch, sinks)
@@ -90,13 +92,15 @@ class Runtime:
                         tasks.start_soon(staged.commit_backlog)
                     for number in range(len(run.stage.inputs)):
                         tasks.start_soon(run.receive, number)
-                sources = [SourceRun(reader, links, self.counts) for reader in self._readers]
-                for reader, source in zip(self._readers, sources, strict=True):
+                sources = []
+                for reader in self._readers:
                     name, splits = reader.stage.name, saved.splits(reader.stage)
+                    meter = self.meters[step_key("source", name)]
+                    sources.append(SourceRun(reader, links, self.counts, meter))
                     context = SourceContext(
                         epoch.store, epoch.job, name, splits, reader.event_times
                     )
-                    tasks.start_soon(source.run, context)
+                    tasks.start_soon(sources[-1].run, context)
                 if progress is not None:
                     tasks.start_soon(send_reports, progress, reports, worker, sources)
                     tasks.start_soon(receive_reports, progress, reports, worker, nodes)

@@ -18,6 +18,7 @@ from laminar.flow.execution_plan import DEAD_LETTERS
 from laminar.flow.operators.times import END_OF_TIME
 from laminar.flow.runtime.read_ahead import ReadAhead
 from laminar.flow.runtime.source_reader import SourceReader, Turn
+from laminar.flow.runtime.step_meter import StepMeter
 from laminar.flow.runtime.watermarks import Reports, decode_reports, encode_reports
 from laminar.wire.messages import Data
 
@@ -32,11 +33,15 @@ class SourceRun:
     """Reads a source into its exchanges."""
 
     def __init__(
-        self, reader: SourceReader, links: Mapping[str, JobExchange], counts: Counter[str]
+        self,
+        reader: SourceReader,
+        links: Mapping[str, JobExchange],
+        counts: Counter[str],
+        meter: StepMeter,
     ) -> None:
         self._reader = reader
         self._links = links
-        self._counts = counts
+        self._counts, self._meter = counts, meter
         self._polled_at = time.monotonic()
         self.is_done = False
         """Whether the last watermarks of this run are sent."""
@@ -69,7 +74,8 @@ class SourceRun:
 
     def _poll(self, items: ReadAhead) -> Turn:
         try:
-            item = next(items)
+            with self._meter.reading:
+                item = next(items)
         except StopIteration:
             reader = self._reader
             return reader.catch_up() if reader.stops_early else reader.advance_to(END_OF_TIME)
@@ -78,12 +84,20 @@ class SourceRun:
     def _take(self, item: Item | None) -> Turn:
         before, self._polled_at = self._polled_at, time.monotonic()
         elapsed_s = min(self._polled_at - before, TURN_MAX_S)
-        return self._reader.take(item, time.time_ns() // 1000, round(elapsed_s * 1e6))
+        with self._meter.working:
+            return self._reader.take(item, time.time_ns() // 1000, round(elapsed_s * 1e6))
 
     async def _send(self, source: Source, turn: Turn) -> None:
         self._counts["read"] += turn.rows
         letters = (batch for name, batch in turn.batches if name.startswith(DEAD_LETTERS))
         self._counts["dead_letters"] += sum(map(len, letters))
+        self._meter.rows_in += turn.rows
+        self._meter.rows_out += sum(batch.num_rows for _, batch in turn.batches)
+        await self._meter.sending(self._send_atomically(source, turn))
+        if turn.watermarks:
+            self._meter.watermark = self._reader.watermark
+
+    async def _send_atomically(self, source: Source, turn: Turn) -> None:
         async with source.atomic(turn.positions):
             for name, batch in turn.batches:
                 await self._links[name].send(batch)

@@ -108,6 +108,12 @@ class SourceReader:
                 self._add_clock(branch, branch.event_time, entries, saved)
                 self._restore_activity(branch, entries)
 
+    @property
+    def watermark(self) -> int:
+        """The lowest one sent on a link with event time; :data:`END_OF_TIME` if there is none."""
+        sent = (self.sent.get(name, BEGIN_OF_TIME) for name in self._clocks)
+        return min(sent, default=END_OF_TIME)
+
     def start(self) -> Turn:
         """The restored watermarks, which must be sent before the first barrier."""
         return self._complete(Turn(), self._restored)

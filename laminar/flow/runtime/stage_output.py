@@ -18,6 +18,7 @@ from laminar.flow.connectors.parquet_sink import ParquetFolder
 from laminar.flow.connectors.sink_context import AttachableSink, SinkContext, sink_prefix
 from laminar.flow.connectors.sinks import Sink, Transaction
 from laminar.flow.runtime.staged_output import ToStagedSink
+from laminar.flow.runtime.step_meter import Stopwatch
 from laminar.flow.staging.backlog import Backlog, is_staged
 from laminar.model import BarrierFlags
 from laminar.state.snapshot import Json
@@ -27,14 +28,16 @@ from laminar.wire.messages import Barrier
 class ToSink:
     """Writes rows, one transaction for each checkpoint."""
 
-    def __init__(self, name: str, sink: Sink, epoch: JobEpoch, counts: Counter[str]) -> None:
+    def __init__(
+        self, name: str, sink: Sink, epoch: JobEpoch, counts: Counter[str], busy: Stopwatch
+    ) -> None:
         prefix, worker = sink_prefix(epoch.job, name), epoch.nodes.index(epoch.node)
         if isinstance(sink, AttachableSink):
             context = SinkContext(epoch.store, prefix, worker, len(epoch.nodes), epoch.number)
             sink = sink.attached(context)
         self.sink = sink
         self._epoch = epoch
-        self._counts = counts
+        self._counts, self._busy = counts, busy
         self._writer = f"{epoch.node}-{secrets.token_hex(6)}"
         """Workers of other runs and jobs have the same names, and a sink may remember theirs."""
         self._begun = 0
@@ -64,7 +67,8 @@ class ToSink:
         if self._receipt is not None:  # earlier transactions are committed before this checkpoint
             receipts = {self._receipt_key: self._receipt}
             anyio.from_thread.run_sync(self._transactions.remember, barrier, receipts)
-        prepared = prepare()
+        with self._busy:
+            prepared = prepare()
         self._update_receipt([prepared])
         return prepared
 
@@ -79,7 +83,8 @@ class ToSink:
 
     def _commit(self, prepared: Sequence[Json]) -> None:
         if written := _written(prepared):
-            self.sink.commit(written)
+            with self._busy:
+                self.sink.commit(written)
 
 
 def open_removed_sinks(

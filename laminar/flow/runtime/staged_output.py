@@ -27,6 +27,7 @@ from laminar.checkpoint.records import Checkpoint
 from laminar.errors import CorruptObjectError
 from laminar.flow.connectors.sink_context import SinkContext, sink_prefix
 from laminar.flow.operators.grouping import plain
+from laminar.flow.runtime.step_meter import Stopwatch
 from laminar.flow.staging.backlog import Backlog, Staged
 from laminar.flow.staging.committer import Committer
 from laminar.flow.staging.sink import StagedSink
@@ -45,7 +46,10 @@ POLL_INTERVAL_S: Final = 0.05
 class ToStagedSink:
     """One worker's part of a :class:`.StagedSink` during one epoch."""
 
-    def __init__(self, name: str, sink: StagedSink, epoch: JobEpoch, counts: Counter[str]) -> None:
+    def __init__(
+        self, name: str, sink: StagedSink, epoch: JobEpoch, counts: Counter[str], busy: Stopwatch
+    ) -> None:
+        self._busy = busy
         self._name, self._sink, self._epoch, self._counts = name, sink, epoch, counts
         self._prefix = sink_prefix(epoch.job, name)
         self._backlog = Backlog(epoch.store, self._prefix)
@@ -116,8 +120,9 @@ class ToStagedSink:
         )
         while True:
             is_last, self._changed = self._completed == self._last_id, anyio.Event()
-            while await anyio.to_thread.run_sync(committer.step):
-                pass
+            with self._busy:
+                while await anyio.to_thread.run_sync(committer.step):
+                    pass
             if is_last:
                 return
             await self._changed.wait()

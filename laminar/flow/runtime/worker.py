@@ -13,6 +13,7 @@ import logging
 import pickle
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -65,6 +66,8 @@ class Assignment:
     plan: Plan
     store: Store
     config: JobConfig
+    is_watched: bool
+    """Whether a dashboard needs the figures of each step."""
 
 
 def main(*, warms_up: bool) -> NoReturn:
@@ -124,7 +127,7 @@ def warm_up() -> None:
 async def serve(assignment: Assignment, pipes: DriverPipes) -> None:
     """Take part in the job until it is finished."""
     async with Node(assignment.node) as node, anyio.create_task_group() as tasks:
-        runtime = Runtime(assignment.plan, node.id)
+        runtime = Runtime(assignment.plan, node.id, is_watched=assignment.is_watched)
         job = Job(
             node,
             assignment.job,
@@ -177,8 +180,15 @@ def report_link(pipes: DriverPipes, peer: str, reason: str, lost: bool) -> None:
 
 def progress(runtime: Runtime, node: Node) -> dict[str, object]:
     """A periodic report."""
-    links = node.link_failures()[:LINKS_REPORTED_MAX]
-    return {"counts": runtime.counts, "watermark": runtime.watermark, "links": links}
+    message: dict[str, object] = {
+        "counts": runtime.counts,
+        "watermark": runtime.watermark,
+        "links": node.link_failures()[:LINKS_REPORTED_MAX],
+    }
+    if runtime.is_watched:
+        message["steps"] = {key: meter.sample() for key, meter in runtime.meters.items()}
+        message["clock_s"] = time.perf_counter()
+    return message
 
 
 def send(pipes: DriverPipes, message: Mapping[str, object]) -> None:
