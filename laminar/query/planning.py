@@ -349,7 +349,7 @@ def _plan_with_tables(
             plan = with_room_for_sorts(plan, job.memory, sort_count)  # the result keeps its types
             engine, compiled = _compile(job, list(plan.tables.values()), next(folders))
             plan = replace(plan, script=compiled.script, faults=compiled.faults)
-        if job.functions:
+        if job.functions or compiled.script.calls_helper:
             numbers = range(len(compiled.frames))
             plan = replace(plan, logical=tuple(compiled.logical_plan(n, engine) for n in numbers))
     if findings.passed_columns:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence, ValuesView
 from dataclasses import dataclass, field
 from datetime import datetime, time, timedelta
 from enum import Flag, auto
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 import numpy as np
@@ -17,6 +17,8 @@ from laminar.errors import ConfigError
 
 if TYPE_CHECKING:
     from laminar.batch.request.options import Parameters
+
+HELPER_PREFIX: Final = "laminar_helper_"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,11 @@ class Script:
     def reads(self, table: str) -> bool:
         """Whether the main query, as the corrections have written it, may read a table."""
         return f'"{table}"' in self.text
+
+    @property
+    def calls_helper(self) -> bool:
+        """Whether it needs a Python function of the corrections, which only its engine knows."""
+        return any(HELPER_PREFIX in text for text in self.queries)
 
     @property
     def queries(self) -> tuple[str, ...]:

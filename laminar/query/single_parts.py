@@ -81,7 +81,7 @@ def single_part(
         part = replace(part, notes=(note,))
     if sort_count := count_full_sorts(compiled.plans[number]):
         part = with_room_for_sorts(part, engine.memory, sort_count)
-    if any(name.lower() in script.text.lower() for name in functions):
+    if script.calls_helper or any(name.lower() in script.text.lower() for name in functions):
         part = replace(part, logical=(compiled.logical_plan(number, engine),))
     return part
 

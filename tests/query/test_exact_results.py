@@ -3,6 +3,7 @@
 import itertools
 import math
 import random
+from collections import Counter
 from datetime import datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -154,13 +155,42 @@ def test_a_float32_is_found_after_a_literal_has_widened_it(table):
 
 
 @pytest.mark.parametrize("key", ["m", "struct(m)", "m >= [[0.0]]"])
-def test_lists_of_lists_are_sorted_by_value_or_refused(key, table):
+def test_lists_of_lists_are_sorted_by_value(key, table):
     text = f"select id from t order by {key}, id"
-    inputs = table(id=[0, 1, 2, 3], m=[[[math.nan], None], [[0.0, None]], [[-1.0]], [[-2.0]]])
+    inputs = table(id=[0, 1, 2, 3], m=[[[-math.nan], None], [[-0.0, None]], [[-1.0]], [[-2.0]]])
     expected = [2, 3, 0, 1] if ">=" in key else [3, 2, 1, 0]
     assert run(text, inputs, workers=1).table["id"].to_pylist() == expected
-    with pytest.raises(QueryError, match="flatten it first"):
-        run(text, table(id=[0, 1], m=[[[0.0]], [[-0.0]]]), workers=1)
+
+
+NESTINGS = {
+    "list": (pa.list_, lambda value: [value]),
+    "fixed": (lambda kind: pa.list_(kind, 2), lambda value: [value, value]),
+    "struct": (lambda kind: pa.struct({"a": kind, "b": pa.string()}), lambda v: {"a": v, "b": "x"}),
+    "map": (lambda kind: pa.map_(pa.string(), kind), lambda value: [("k", value)]),
+}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("nestings", [*itertools.product(NESTINGS, repeat=2)], ids="-".join)
+def test_nested_floats_are_equal_by_value(nestings, table):
+    rng = random.Random(str(nestings))
+    floats = rng.choices([0.0, -0.0, math.nan, -math.nan, 1.5, None], k=40)
+    kind, values = rng.choice([pa.float32(), pa.float64()]), floats
+    for nested_type, nested_value in map(NESTINGS.get, nestings):
+        kind, values = nested_type(kind), list(map(nested_value, values))
+    counts = Counter(None if v is None else str(abs(v)) for v in floats).values()
+    text = """select (select count(distinct v) from t),
+        (select count(*) from t a join t b using (v)),
+        (select array_length(array_agg(distinct v)) from t),
+        (select max(n) from (select v, count(*) n from t group by v))"""
+    found = rows_of(run(text, table(v=pa.array(values, kind)), workers=2).table)
+    assert found == [(len(counts), sum(n * n for n in counts), len(counts), max(counts))]
+
+
+def test_a_map_finds_its_float_keys_by_value(table):
+    maps = pa.array([[(-0.0, 1)], [(0.0, 2)], [(1.0, 3)]], pa.map_(pa.float64(), pa.int64()))
+    text = "select sum(m[0.0]), sum(map_extract(m, 0.0)[1]) from t"
+    assert rows_of(run(text, table(m=maps), workers=1).table) == [(3, 3)]
 
 
 def test_a_number_beyond_float32_is_not_rounded_to_zero_or_infinity(table):

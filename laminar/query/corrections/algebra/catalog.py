@@ -10,7 +10,7 @@ of ``price * 2`` is read from the schema of::
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any, Final
@@ -30,7 +30,7 @@ from laminar.query.corrections.faults import Fault, UncheckedError
 from laminar.query.engine import Engine
 from laminar.query.engine_errors import is_time_out_of_range, reason_of
 from laminar.query.inputs.tables import Table
-from laminar.query.script import TimeFallback
+from laminar.query.script import HELPER_PREFIX, TimeFallback
 
 _BOOLEAN_OPS: Final = (*COMPARISONS, "AND", "OR", "NOT", "IN", "IS NULL", "IS NOT NULL", "BOOLEAN")
 _FIXED_TYPES: Final[dict[str, pa.DataType]] = {
@@ -170,6 +170,14 @@ class Catalog:
             name_query = leaf("TYPE", f"arrow_typeof(({self._select_probe_column(data_type)}))")
             self._type_names[data_type] = self.value_of(name_query)
         return self._type_names[data_type]
+
+    def function_for(self, function: Callable[[Any], Any], data_type: pa.DataType) -> str:
+        """Register a function from arrays of ``data_type`` to the same type; return its name."""
+        from datafusion import udf
+
+        name = f"{HELPER_PREFIX}{function.__name__}_{self._probe_column(data_type)}"
+        self._engine.context.register_udf(udf(function, [data_type], data_type, "immutable", name))
+        return name
 
     def is_volatile(self, call: Expr) -> bool:
         """Whether the called function can return different results for the same arguments.

@@ -6,31 +6,30 @@ these results::
 
     float      nanvl(x + 0.0, 'NaN'), which removes the sign of a zero and of a NaN
     interval   the length in nanoseconds, as a decimal
-    list       the list with canonical floats
-    struct     the struct with canonical fields, if it contains floats
+    nested     the same value with canonical floats at every depth
 
-A list of lists has no canonical form, so it is refused if its floats are not canonical already.
+SQL cannot reach the floats in a list of structs, a list of lists or a map, so a Python function
+converts all nested values.
 """
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.io.nested import storage
+from laminar.arrow.nested_types import any_type
+from laminar.io.nested import map_child_arrays
+from laminar.partition.gather import valid_rows
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.barriers import fail_if
 
 NANOSECONDS_PER_UNIT: Final = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 
-_NOT_CANONICAL: Final = (
-    "a list of lists with -0.0 or a negative nan cannot be compared here: flatten it first"
-)
 _MEASURED: Final = "MEASURED"
 _LENGTH_TYPE: Final = "Decimal128(38, 0)"
 _FACTOR_TYPE: Final = "Decimal128(19, 0)"
@@ -61,44 +60,30 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
     if pat.is_interval(data_type):
         catalog.faults.add(Fault.INTERVALS)
         return value.args[1] if value.op == _MEASURED else _interval_length(value)
-    if (depth := float_list_depth(data_type)) == 1:
+    if has_floats(data_type):
         catalog.faults.add(Fault.FLOATS)
-        return _canonical_list(value, storage(data_type).field(0).type)
-    if depth > 1:
-        floats = _flattened(value, depth)
-        return fail_if(ex.infix("<>", floats, canonical(floats, catalog)), _NOT_CANONICAL, value)
-    if has_nested_floats(data_type):
-        return _canonical_struct(value, cast("pa.StructType", data_type), catalog)
+        return ex.call(catalog.function_for(with_canonical_floats, data_type), value)
     return value
 
 
-def equality_key(value: Expr, catalog: Catalog) -> Expr:
-    """Like :func:`canonical`, but also for lists of lists of floats, whose order it does not keep.
-
-    Their key has all floats in one list, and a copy with booleans for the shape and the nulls.
-    ``array_transform`` would be simpler, but it fails once DataFusion moves it to wider rows.
-    """
-    depth = float_list_depth(catalog.type_of(value))
-    if depth < 2:
-        return canonical(value, catalog)
-    shape = ex.cast(value, "List(" * depth + "Boolean" + ")" * depth)
-    key = ex.call("struct", canonical(_flattened(value, depth), catalog), shape)
-    return ex.unless_null([value], key)
+def has_floats(data_type: pa.DataType) -> bool:
+    """Whether ``data_type`` is a float, or contains one at any depth."""
+    return any_type(data_type, pat.is_floating)
 
 
-def _flattened(lists: Expr, depth: int) -> Expr:
-    for _ in range(depth - 1):
-        lists = ex.call("flatten", ex.call("array_compact", lists))  # a null may hide values
-    return lists
-
-
-def float_list_depth(data_type: pa.DataType) -> int:
-    """The levels of lists around a float; 0 for other types."""
-    depth = 0
-    while is_plain_list(stored := storage(data_type)):
-        data_type = stored.field(0).type
-        depth += 1
-    return depth if pat.is_floating(data_type) else 0
+def with_canonical_floats(values: Any) -> Any:
+    """An array of the same type and values, with one bit pattern for zero and one for NaN."""
+    kind = values.type
+    if not has_floats(kind):
+        return values
+    if isinstance(kind, pa.BaseExtensionType):
+        return kind.wrap_array(with_canonical_floats(values.storage))
+    if not pat.is_floating(kind):
+        return map_child_arrays(values, kind, lambda child, _: with_canonical_floats(child))
+    numbers = values.to_numpy(zero_copy_only=False).copy()
+    numbers[numbers == 0] = 0
+    numbers[np.isnan(numbers)] = np.nan
+    return pa.array(numbers, mask=~valid_rows(values) if values.null_count else None)
 
 
 def length_in_nanoseconds(value: Expr, catalog: Catalog) -> Expr:
@@ -120,21 +105,6 @@ def with_length(interval: Expr, length: Expr) -> Expr:
 def float_literal(text: str, data_type: pa.DataType) -> Expr:
     """Return a constant of a floating-point type; ``text`` may also be ``NaN`` or ``inf``."""
     return ex.cast(ex.string(text), f"Float{data_type.bit_width}")
-
-
-def has_nested_floats(data_type: pa.DataType) -> bool:
-    """Whether ``data_type`` is lists around floats, or a struct that contains floats."""
-    if not pat.is_struct(data_type):
-        return float_list_depth(data_type) > 0
-    fields = data_type.fields
-    return any(pat.is_floating(field.type) or has_nested_floats(field.type) for field in fields)
-
-
-def is_plain_list(data_type: pa.DataType) -> bool:
-    """Whether ``data_type`` is a list type other than a list view."""
-    return (
-        pat.is_list(data_type) or pat.is_large_list(data_type) or pat.is_fixed_size_list(data_type)
-    )
 
 
 def nanoseconds_of_minute(interval: Expr) -> Expr:
@@ -162,21 +132,3 @@ def _interval_length(interval: Expr) -> Expr:
 def _to_nanoseconds(count: Expr, nanoseconds_per_unit: int) -> Expr:
     factor = ex.number(nanoseconds_per_unit)
     return ex.infix("*", ex.cast(count, _FACTOR_TYPE), ex.cast(factor, _FACTOR_TYPE))
-
-
-def _canonical_list(floats: Expr, element_type: pa.DataType) -> Expr:
-    if element_type == pa.float16():
-        return _canonical_list(ex.cast(floats, "List(Float32)"), pa.float32())
-    for text in ("0", "NaN"):
-        positive = float_literal(text, element_type)
-        negative = Expr("NEGATIVE", "(-{0})", [positive])
-        floats = ex.call("array_replace_all", floats, negative, positive)
-    return floats
-
-
-def _canonical_struct(struct: Expr, struct_type: pa.StructType, catalog: Catalog) -> Expr:
-    names_and_values = []
-    for field in struct_type:
-        name = ex.string(field.name)
-        names_and_values += [name, canonical(ex.call("get_field", struct, name), catalog)]
-    return ex.unless_null([struct], ex.call("named_struct", *names_and_values))

@@ -8,21 +8,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-import pyarrow.types as pat
-
-from laminar.io.nested import storage
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra import relations as rel
 from laminar.query.corrections.algebra.calls import Call
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation, Sort
-from laminar.query.corrections.faults import UncheckedError
-from laminar.query.corrections.rules.equality.canonical import (
-    canonical,
-    equality_key,
-    is_plain_list,
-)
+from laminar.query.corrections.rules.equality.canonical import canonical, has_floats
 
 _COMPARING_AGGREGATES: Final = ("median", "approx_distinct", "percentile_cont", "quantile_cont")
 """Aggregates that compare the values of their first argument even without ``DISTINCT``."""
@@ -57,12 +49,10 @@ def _canonicalize_call(call: Call, catalog: Catalog) -> Call:
     arguments = list(call.args)
     compares_argument = call.distinct or call.name in _COMPARING_AGGREGATES
     if compares_argument and arguments and not arguments[0].is_constant:
-        if call.name == "count":
-            arguments[0] = equality_key(arguments[0], catalog)
-        else:
-            arguments[0] = _canonical_if_float(arguments[0], catalog)
+        convert = canonical if call.name == "count" else _canonical_if_float
+        arguments[0] = convert(arguments[0], catalog)
 
-    partition = tuple(equality_key(key, catalog) for key in call.partition)
+    partition = tuple(canonical(key, catalog) for key in call.partition)
 
     # Sort keys can also serve as values: of the aggregate, or of the bounds of the frame.
     is_distinct_aggregate = call.distinct and call.frame is None
@@ -73,14 +63,14 @@ def _canonicalize_call(call: Call, catalog: Catalog) -> Call:
 
 
 def _canonical_if_float(value: Expr, catalog: Catalog) -> Expr:
-    """Return the canonical form only for a float, whose value that form keeps."""
-    if pat.is_floating(catalog.type_of(value)):
+    """Return the canonical form only for floats, whose values that form keeps."""
+    if has_floats(catalog.type_of(value)):
         return canonical(value, catalog)
     return value
 
 
 def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation:
-    canonical_values = [equality_key(key, catalog) for key in aggregate.keys]
+    canonical_values = [canonical(key, catalog) for key in aggregate.keys]
     regrouped, new_keys = rel.regrouped(aggregate, canonical_values)
     if all(key is new_key for key, new_key in new_keys.items()):
         return aggregate
@@ -90,26 +80,9 @@ def _canonicalize_group_keys(aggregate: Aggregate, catalog: Catalog) -> Relation
     for key in aggregate.keys:
         if catalog.type_of(new_keys[key]) == catalog.type_of(key):
             continue
-        if restored := _restore_embedding(new_keys[key], key, catalog):
-            results[key] = restored
-        else:
-            # The result needs the original type, so any member represents the group. The CASE
-            # keeps the key null in the grouping sets that omit it.
-            member, member_call = Call("first_value", (key,)).with_result_column()
-            calls.append((member, member_call))
-            results[key] = ex.unless_null([new_keys[key]], member) if aggregate.sets else member
+        # The result needs the original type, so any member represents the group. The CASE keeps
+        # the key null in the grouping sets that omit it.
+        member, member_call = Call("first_value", (key,)).with_result_column()
+        calls.append((member, member_call))
+        results[key] = ex.unless_null([new_keys[key]], member) if aggregate.sets else member
     return rel.projected(replace(regrouped, calls=tuple(calls)), aggregate.columns, results)
-
-
-def _restore_embedding(canonical_key: Expr, key: Column, catalog: Catalog) -> Expr | None:
-    """Cast a canonical list back, which saves keeping a member of each group."""
-    key_type = catalog.type_of(key)
-    # Only a function needs an extension type before the result restores it.
-    data_type = key_type if catalog.user_functions else storage(key_type)
-    if not is_plain_list(data_type) or not is_plain_list(catalog.type_of(canonical_key)):
-        return None
-    try:
-        restored = ex.cast(canonical_key, catalog.type_name(data_type))
-        return restored if catalog.type_of(restored) == data_type else None
-    except UncheckedError:  # arrow_cast cannot spell every type
-        return None

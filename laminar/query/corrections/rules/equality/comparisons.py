@@ -13,16 +13,14 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, is_source_column, lineage
 from laminar.query.corrections.rules.equality.canonical import (
     canonical,
-    equality_key,
-    float_list_depth,
-    has_nested_floats,
+    has_floats,
     length_in_nanoseconds,
     with_length,
 )
 
 _CHOICES: Final = ("nullif", "greatest", "least")
 """Functions that compare their arguments to choose a result."""
-_EQUALITIES: Final = ("=", "<>", "IS DISTINCT FROM", "IS NOT DISTINCT FROM", "IN")
+_LOOKUPS: Final = ("ACCESS", "map_extract", "element_at")
 _NAN_FREE_OPERATORS: Final = (
     *("COLUMN", "NUMBER", "SUBQUERY", "UNION", "CASE"),
     *("+", "-", "*", "avg", "sum"),
@@ -45,13 +43,12 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     """
     if node.op in ex.SEARCHES or ex.value_and_list(node):
         return _correct_search(node, catalog)
+    if node.op in _LOOKUPS and pat.is_map(kind := catalog.type_of(node.args[0])):
+        return _correct_search(node, catalog) if has_floats(kind.key_type) else node
     is_choice = node.op in _CHOICES and len(node.args) > 1
     if not is_choice and node.op not in (*ex.COMPARISONS, "IN"):
         return node
     operand_types = [catalog.type_of(operand) for operand in node.args]
-    depths = {float_list_depth(kind) for kind in operand_types if not pat.is_null(kind)}
-    if len(depths) == 1 and min(depths) > 1 and node.op in _EQUALITIES:
-        return node.with_args(equality_key(operand, catalog) for operand in node.args)
     if not any(map(_needs_canonical_form, operand_types)):
         return node
 
@@ -74,13 +71,13 @@ def _correct_search(node: Expr, catalog: Catalog) -> Expr:
     """Give a search in a list canonical operands, because DataFusion matches floats by bits."""
     matched, others = node.args[:2], node.args[2:]
     types = [catalog.type_of(operand) for operand in matched]
-    if not any(pat.is_floating(kind) or has_nested_floats(kind) for kind in types):
+    if not any(map(has_floats, types)):
         return node
     return node.with_args([*(canonical(operand, catalog) for operand in matched), *others])
 
 
 def _needs_canonical_form(data_type: pa.DataType) -> bool:
-    return pat.is_floating(data_type) or pat.is_interval(data_type) or has_nested_floats(data_type)
+    return has_floats(data_type) or pat.is_interval(data_type)
 
 
 def _expand_nullif(node: Expr, catalog: Catalog) -> Expr:
@@ -124,7 +121,7 @@ def _may_be_nan_or_negative_zero(value: Expr, catalog: Catalog) -> bool:
     """Whether ``value`` can be or contain NaN or -0.0, as far as its lineage tells."""
     data_type = catalog.type_of(value)
     if not pat.is_floating(data_type):
-        return has_nested_floats(data_type)
+        return has_floats(data_type)
     for node in lineage(value):
         may_have_any_value = node.op not in _NAN_FREE_OPERATORS or is_source_column(node)
         if may_have_any_value and pat.is_floating(catalog.type_of(node)):

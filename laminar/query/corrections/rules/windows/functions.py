@@ -11,7 +11,7 @@ import pyarrow.types as pat
 
 from laminar.errors import QueryError
 from laminar.io.conversion.exact import is_number
-from laminar.io.nested import decoded_type, is_text
+from laminar.io.nested import decoded_type, is_list, is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.calls import IDEMPOTENT, SUMS, Call, Compute, Key
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -19,7 +19,6 @@ from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.algebra.relations import Relation, Window
 from laminar.query.corrections.binding.calls import DEFAULT_FRAME
 from laminar.query.corrections.faults import Fault
-from laminar.query.corrections.rules.equality.canonical import is_plain_list
 from laminar.query.corrections.rules.times.units import is_time_point
 from laminar.query.corrections.rules.windows.moments import MOMENT_PREFIXES
 
@@ -142,7 +141,7 @@ def _supports_range(key_type: pa.DataType) -> bool:
     key_type = decoded_type(key_type)
     return (
         pat.is_null(key_type)
-        or is_plain_list(key_type)
+        or is_list(key_type)
         or is_number(key_type)
         or is_text(key_type)
         or pat.is_boolean(key_type)
