@@ -86,6 +86,8 @@ MOMENT = pd.Timestamp(1001, unit="ns")
             [np.ma.array([1001, 0], "datetime64[ns]", mask=[False, True])],
             pa.array([[1001, None]], pa.list_(pa.timestamp("ns"))),
         ),
+        ([[np.ma.masked_equal([1, 2], 2)]], pa.array([[[1, None]]])),
+        ([{"a": [np.ma.masked_equal([1, 2], 2)]}], pa.array([{"a": [[1, None]]}])),
     ],
 )
 def test_the_values_of_other_libraries_keep_their_types_and_nulls(values, expected):

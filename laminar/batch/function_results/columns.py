@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
 from laminar.arrow.nested_types import any_type
 from laminar.arrow.polars_objects import check_no_objects
-from laminar.io.nested import Field, map_children
+from laminar.io.nested import Field, children, is_list, map_children
 from laminar.support.libraries import is_instance, library_of
+
+_SCALARS: Final = {int, float, bool, str, bytes, type(None)}
 
 
 def is_dict(data: object) -> bool:
@@ -71,6 +73,9 @@ def _inferred(objects: Iterable[Any]) -> Any:
         values = list(map(_nested_lists, values))
     is_pandas = "pandas" in map(library_of, {type(objects), *kinds})  # its NaN and NaT are nulls
     array = pa.array(values, from_pandas=is_pandas)
+    if any(any_type(field.type, is_list) for field in children(array.type).values()):
+        values = list(map(_nested_lists, values))  # arrays within the rows' lists and dicts
+        array = pa.array(values, from_pandas=is_pandas)
     exact_type = _with_nanoseconds(array.type, values)
     if exact_type == array.type:
         return array
@@ -83,6 +88,10 @@ def _has_strings(values: Any) -> bool:
 
 def _nested_lists(value: Any) -> Any:
     """Within a list, pyarrow converts only arrays of one dimension, and ignores their masks."""
+    if isinstance(value, dict):
+        return {name: _nested_lists(item) for name, item in value.items()}
+    if isinstance(value, list) and not set(map(type, value)) <= _SCALARS:
+        return list(map(_nested_lists, value))
     is_masked, dimensions = np.ma.isMaskedArray(value), getattr(value, "ndim", 0)
     if dimensions > 1:
         return [_nested_lists(row) for row in (value if is_masked else np.asarray(value))]

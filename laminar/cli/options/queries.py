@@ -16,9 +16,9 @@ Partition the inputs by key, run a DuckDB query ONCE PER PARTITION, and concaten
 
 The output equals that of one query over all rows if rows with different keys never interact:
 filters, projections, joins on the key, and GROUP BY, DISTINCT or window PARTITION BY clauses that
-include the whole key. Anything else, such as a global count(*), ORDER BY or LIMIT, applies to each
-partition separately and causes a warning; `laminar sql` runs such a query over all rows. Only the
-columns that the query uses are read.
+include the whole key. Anything else, such as a global count(*), ORDER BY or LIMIT, is refused
+without --per-partition; `laminar sql` runs such a query over all rows. Only the columns that the
+query uses are read.
 """
 
 MAP_EXAMPLES: Final = """\
