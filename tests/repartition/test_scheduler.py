@@ -283,7 +283,7 @@ def _ignores_partial_reads_at_checkpoint(scheduler, by, partly):
 
 
 def _skips_the_reread(scheduler, by, lost, reads, partly):
-    for other, (reader, _, waiting) in list(scheduler._reads.items()):
+    for other, (reader, _, waiting) in list(scheduler._in_flight.items()):
         if reader == lost and by in waiting:
             scheduler._settle(other, by)
     return []
