@@ -45,14 +45,12 @@ class Files(FixedSource):
     """For each piece, the lower bound on its event times that the statistics have."""
 
     def planned(self) -> tuple[Source, Json]:
-        """See :class:`~laminar.flow.connectors.sources.Source`."""
         from laminar.flow.connectors.file_planning import plan_files
 
         planned, facts = plan_files(self.inputs, self.columns, self.options)
         return replace(self, **planned), facts
 
     def splits(self) -> Sequence[str]:
-        """See :class:`~laminar.flow.connectors.sources.Source`."""
         from laminar.flow.connectors.piece_reader import LANES
 
         return [str(lane) for lane in range(min(LANES, len(self.pieces)))]

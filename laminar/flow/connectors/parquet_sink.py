@@ -125,7 +125,6 @@ class ParquetFolder:
         return sink
 
     def receipt_for(self, prepared: Sequence[Json], *, is_restored: bool = False) -> Receipt:
-        """See :class:`~laminar.flow.connectors.output_check.CheckedSink`."""
         # A catalog may give a recreated table another location.
         name = display_name(location(self.known_as or self.path))
         place = str(self.writing.table if self.kind == "iceberg" else name).rstrip("/")

@@ -172,12 +172,10 @@ class Batches:
     ordered: bool = False
 
     def planned(self) -> tuple[Source, Json]:
-        """See :class:`Source`."""
         _check_uses_start(self.function)
         return self, self.split_count
 
     def splits(self) -> Sequence[str]:
-        """See :class:`Source`."""
         return [str(split) for split in range(self.split_count)]
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:

@@ -53,15 +53,12 @@ class TableOutput(SharedOutput):
         return display_name(location(self._path))
 
     def has_rows(self) -> bool:
-        """See :class:`.SharedOutput`."""
         return bool(self._call(self._table.live_files))
 
     def registrations(self) -> list[Registration]:
-        """See :class:`.SharedOutput`."""
         return Registration.among(self._files.names(REGISTRATIONS))
 
     def register(self, added: Registration, removed: Sequence[Registration]) -> None:
-        """See :class:`.SharedOutput`."""
         with table_errors(self._table.writing):
             self._files.replace(f"{REGISTRATIONS}/{added}", b"")
             self._files.delete(f"{REGISTRATIONS}/{registration}" for registration in removed)

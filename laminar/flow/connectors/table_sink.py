@@ -101,7 +101,6 @@ class TableSink(ParquetFolder):
         return sink
 
     def attached(self, context: SinkContext) -> Sink:
-        """See :class:`~laminar.flow.connectors.sink_context.AttachableSink`."""
         return replace(self, connection=_Connection(self.writing, context))
 
     @property

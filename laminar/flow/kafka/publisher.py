@@ -82,12 +82,10 @@ class PendingMessages:
         self._parts = PartWriter(store, lambda part: prefix + empty.object_name(part))
 
     def write(self, batch: pa.RecordBatch) -> None:
-        """See :class:`.Transaction`."""
         if batch.num_rows:
             self._parts.write(self._encoder.messages(batch))
 
     def prepare(self) -> Json:
-        """See :class:`.Transaction`."""
         checksums = tuple(part.checksum for part in self._parts.finish())
         prepared = msgspec.structs.replace(self._empty, checksums=checksums)
         return msgspec.to_builtins(prepared) if checksums else None

@@ -64,7 +64,6 @@ class TopicCheck:
         return True
 
     def last_commit(self, identity: str) -> LastCommit:
-        """See :class:`.SharedOutput`."""
         names = (
             decode_commit(value, self._commit_topic).name
             for key, value in self._values.items()
@@ -83,12 +82,10 @@ class TopicCheck:
             )
 
     def registrations(self) -> list[Registration]:
-        """See :class:`.SharedOutput`."""
         keys = (key for key in self._values if key.startswith(self._prefix))
         return Registration.among(key.removeprefix(self._prefix) for key in keys)
 
     def register(self, added: Registration, removed: Sequence[Registration]) -> None:
-        """See :class:`.SharedOutput`."""
         errors: list[Any] = []
         with self._cluster.failing_as(OutputError):
             producer = self._cluster.producer({"transactional.id": None})

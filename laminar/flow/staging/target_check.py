@@ -19,7 +19,6 @@ class RecordingTable(SharedOutput):
         """That id; 0 if the writer has not committed, or if the table is missing."""
 
     def last_commit(self, identity: str) -> LastCommit:
-        """See :class:`.SharedOutput`."""
         return LastCommit(CommitId(self.recorded(writer_name(identity))))
 
     def check(self, *, is_remote: bool) -> None:

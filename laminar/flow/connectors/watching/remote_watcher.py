@@ -38,7 +38,6 @@ class RemoteWatcher(Watcher):
 
     @property
     def tables(self) -> list[str]:
-        """See :class:`.Watcher`."""
         return sorted(self._tables)
 
     def poll(self) -> list[str]:
@@ -68,15 +67,12 @@ class RemoteWatcher(Watcher):
         return sorted(ready, key=lambda name: (self._stamps[name][1], natural_key(name)))
 
     def exists(self, name: str) -> bool:
-        """See :class:`.Watcher`."""
         return name in self._stamps or name in self._others
 
     def trace(self, name: str) -> int:
-        """See :class:`.Watcher`."""
         return self._stamps[name][0]
 
     def file(self, name: str) -> SourceFile:
-        """See :class:`.Watcher`."""
         return self._described(name, self._stamps[name][0])
 
     def identified(

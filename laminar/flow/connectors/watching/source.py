@@ -124,7 +124,6 @@ class Folder(WatchedSource):
         return f"{zlib.crc32(os.fsencode(self.known_as or self.display)):08x}/"
 
     def planned(self) -> tuple[Source, Json]:
-        """See :class:`~laminar.flow.connectors.sources.Source`."""
         facts, rules, outputs, available_now = FIRST_RUN.get()
         self._check_exists(is_first_run=facts is None)
         self._check_log(None if self.path.startswith("iceberg:") else file_log_at(self.path))
@@ -155,7 +154,6 @@ class Folder(WatchedSource):
         return planned, {name: "folder", **more} if more else name
 
     def splits(self) -> Sequence[str]:
-        """See :class:`~laminar.flow.connectors.sources.Source`."""
         return [str(lane) for lane in range(LANES)]
 
     def read(self, positions: Mapping[str, Json]) -> Iterator[Item | None]:
@@ -172,7 +170,6 @@ class Folder(WatchedSource):
             yield None
 
     def has_unread(self, positions: Mapping[str, Json], context: SourceContext) -> bool:
-        """See :class:`~laminar.flow.connectors.source_context.MeasurableSource`."""
         if self.available is None:
             return True
         watcher, names, versions, segments = self.available

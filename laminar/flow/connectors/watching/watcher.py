@@ -199,11 +199,9 @@ class FolderWatcher(Watcher):
         return name in self or os.path.exists(self._root + name)
 
     def trace(self, name: str) -> int:
-        """See :class:`Watcher`."""
         return (self._stamps[self._root + name] or (0, 0, 0))[2]
 
     def file(self, name: str) -> SourceFile:
-        """See :class:`Watcher`."""
         return plain_file(self._root + name, self._kinds)
 
     def identified(
@@ -229,19 +227,16 @@ class FolderWatcher(Watcher):
         return super().is_unchanged(name, version) and self._root + name not in self._aliases
 
     def is_ready(self, name: str) -> bool:
-        """See :class:`Watcher`."""
         path = self._root + name
         return (
             bool(self._stamps.get(path)) and path not in self._young and path not in self._aliases
         )
 
     def has_links(self, name: str) -> bool:
-        """See :class:`Watcher`."""
         status = _status(self._root + name)
         return status is not None and status.st_nlink > 1
 
     def names_of(self, inode: int) -> list[str]:
-        """See :class:`Watcher`."""
         if self._by_inode is None:
             self._by_inode = {}
             for path, stamp in self._stamps.items():
@@ -251,12 +246,10 @@ class FolderWatcher(Watcher):
 
     @property
     def tables(self) -> list[str]:
-        """See :class:`Watcher`."""
         paths = (path for path, directory in self._directories.items() if directory.is_table)
         return sorted(path.removeprefix(self._root) or "." for path in paths)
 
     def poll(self) -> list[str]:
-        """See :class:`Watcher`."""
         self._rechecks = self._rechecks or list(self._stamps)
         suspects = {*self._rechecks[-RECHECKS_PER_POLL:], *self._young}
         self._young, self._by_inode, self.departed = set(), None, {}

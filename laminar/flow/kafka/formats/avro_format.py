@@ -42,11 +42,9 @@ class AvroFormat:
     settings: Mapping[str, Any] = field(repr=False)
 
     def decoder(self) -> Decoder:
-        """See :class:`.Format`."""
         return _FramedDecoder(required(self.schema), SchemaRegistry(self.settings, InputError))
 
     def encoder(self, topic: str) -> Encoder:
-        """See :class:`.Format`."""
         registry = SchemaRegistry(self.settings, OutputError)
         number = registry.id_for(f"{topic}-value", self.writer_schema)
         return RecordEncoder(registry.schema(number), _HEADER.pack(0, number))

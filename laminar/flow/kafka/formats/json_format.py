@@ -26,11 +26,9 @@ class JsonFormat:
     schema: pa.Schema | None
 
     def decoder(self) -> Decoder:
-        """See :class:`.Format`."""
         return JsonDecoder(required(self.schema))
 
     def encoder(self, topic: str) -> Encoder:
-        """See :class:`.Format`."""
         return encode
 
 

@@ -98,7 +98,6 @@ class PostgresTable(SqlTable):
         return f"the table {self._shown!r} in {self._place}"
 
     def prepare(self) -> None:
-        """See :class:`.SqlTable`."""
         super().prepare()
         self._is_reached = True  # workers get a copy, and so wait for an outage from the start
         self._run(self._check_key)

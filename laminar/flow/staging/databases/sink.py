@@ -41,7 +41,6 @@ class DatabaseSink(StagedSink):
         return str(self.table)
 
     def with_version(self, column: str) -> Self:
-        """See :class:`.StagedSink`."""
         sink, table = super().with_version(column), copy.copy(self.table)
         table.changes = sink.changes
         return replace(sink, table=table)

@@ -172,12 +172,9 @@ class SqlTable(RecordingTable):
         return sum(written.values())
 
     def recorded(self, writer: str) -> int:
-        """See :class:`.RecordingTable`."""
         return self._run(partial(self._recorded, writer=writer))
 
     def has_rows(self) -> bool:
-        """See :class:`.SharedOutput`."""
-
         def has_rows(connection: Connection) -> bool:
             if not self._types(connection, self._table):
                 return False
@@ -186,12 +183,9 @@ class SqlTable(RecordingTable):
         return self._run(has_rows)
 
     def registrations(self) -> list[Registration]:
-        """See :class:`.SharedOutput`."""
         return Registration.among(self._run(self._entries))
 
     def register(self, added: Registration, removed: Sequence[Registration]) -> None:
-        """See :class:`.SharedOutput`."""
-
         def register(connection: Connection) -> None:
             self._begin(connection)
             self._record(connection, str(added), 0)
