@@ -72,7 +72,6 @@ class LocalHost:
     async def __aexit__(self, *_: object) -> None: ...
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
-        """See :class:`~laminar.hosting.host.Host`."""
         for entry in self._preloaded:
             command, process = entry
             if command == (module, *arguments, environment()):

@@ -65,7 +65,6 @@ class PreforkHost(LocalHost):
             self._idle.pop().discard()
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> ChildProcess:
-        """See :class:`~laminar.hosting.host.Host`."""
         if module != self._module or not self._idle:
             return await super().start(name, module, arguments)
         child = ChildProcess(name, self._idle.pop(0))

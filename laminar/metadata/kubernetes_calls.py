@@ -87,7 +87,6 @@ class KubernetesCalls:
         await leave(self._stack, exc)
 
     async def call(self, request: Request) -> tuple[Answer, bool]:
-        """See :class:`~laminar.metadata.client.Calls`."""
         once = True
         for attempt in count():
             try:

@@ -61,17 +61,14 @@ class MetadataServer:
     # -- as a state machine ---------------------------------------------------------------------
 
     def apply(self, command: bytes) -> Result:
-        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         result = self.state.apply(command)
         self._reader.changed()
         return result
 
     def save(self) -> bytes:
-        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         return self.state.save()
 
     def load(self, state: bytes) -> None:
-        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         self.state.load(state)
         self._reader.changed()
 

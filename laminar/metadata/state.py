@@ -123,7 +123,6 @@ class MetadataState:
     # -- as a state machine ---------------------------------------------------------------------
 
     def apply(self, command: bytes) -> Result:
-        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         order = decode_command(command)
         if isinstance(order, Transaction):
             return self._once(order)
@@ -143,7 +142,6 @@ class MetadataState:
         return Done()
 
     def save(self) -> bytes:
-        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         items = [self._items[key] for key in self._keys]
         return SNAPSHOT_FORMAT.encode(
             _Snapshot(
@@ -159,7 +157,6 @@ class MetadataState:
         )
 
     def load(self, state: bytes) -> None:
-        """See :class:`~laminar.consensus.replicated_log.StateMachine`."""
         SNAPSHOT_FORMAT.check(state, "the metadata store")
         self._restore(msgspec.msgpack.decode(state, type=_Snapshot))
 

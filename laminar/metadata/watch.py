@@ -39,7 +39,6 @@ class Watch(Watcher[Update], Generic[P]):
         self._pulling: anyio.CancelScope | None = None
 
     def close(self) -> None:
-        """See :class:`~laminar.support.watching.Watcher`."""
         super().close()
         if self._pulling is not None:
             self._pulling.cancel()

@@ -342,14 +342,6 @@ class TcpNetwork:
         return TcpListener(await listening_socket(addr))
 
 
-def check_answers(addr: str, timeout_s: float) -> None:
-    """Raise :class:`~laminar.errors.StreamBrokenError` unless ``addr`` is listening. Blocks."""
-    try:
-        socket.create_connection(parse_addr(addr), timeout_s).close()
-    except OSError as error:
-        raise StreamBrokenError(f"cannot connect to {addr}: {error}") from error
-
-
 async def listening_socket(addr: str) -> socket.socket:
     """A socket that listens at ``addr``, or at the first free port of ``host:9000-9100``.
 

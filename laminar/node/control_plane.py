@@ -118,7 +118,6 @@ class ControlPlane:
 
     @property
     def metadata(self) -> MetadataStore:
-        """See :attr:`laminar.Node.metadata`."""
         if self._metadata is None:
             raise ConfigError(
                 f"{self._node} has no metadata store: configure `voters`, `etcd` or `kubernetes`"
@@ -127,7 +126,6 @@ class ControlPlane:
 
     @property
     def voters(self) -> Voters:
-        """See :attr:`laminar.Node.voters`."""
         if self._voters is None:
             raise ConfigError(
                 f"{self._node} has no `voters`; a metadata store in etcd or Kubernetes is managed "
@@ -136,7 +134,6 @@ class ControlPlane:
         return self._voters
 
     def lead(self, name: str) -> AbstractAsyncContextManager[int]:
-        """See :meth:`laminar.Node.lead`."""
         from laminar.metadata.election import lead
 
         if self._metadata is None:

@@ -129,7 +129,7 @@ def _read(path: Path) -> str:
 
 def _without_waiting(path: str, flags: int) -> int:
     """Open a file without blocking, in case it is a FIFO with no writer."""
-    return os.open(path, flags | getattr(os, "O_NONBLOCK", 0))
+    return os.open(path, flags | os.O_NONBLOCK)
 
 
 def _check_private(path: Path, status: os.stat_result) -> None:
@@ -138,7 +138,7 @@ def _check_private(path: Path, status: os.stat_result) -> None:
     mode = stat.S_IMODE(status.st_mode)
     # As in PostgreSQL, a root-owned file may be group-readable, so that a service can read it.
     others = 0o037 if status.st_uid == 0 else 0o077
-    if os.name == "posix" and mode & others:
+    if mode & others:
         raise ConfigError(
             f"other users can access the keyring {path} (mode {mode:04o}): run `chmod 600 "
             f"{path}`, or in Kubernetes set the Secret's defaultMode to 0400. Rotate its keys if "

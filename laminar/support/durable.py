@@ -51,6 +51,5 @@ def start_writeback(descriptor: int, start: int, stop: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Sync the entries of ``folder`` to disk. Not needed on Windows."""
-    if os.name == "posix":
-        sync_file(folder)
+    """Sync the entries of ``folder`` to disk."""
+    sync_file(folder)

@@ -195,7 +195,6 @@ class RemoteHost(anyio.AsyncContextManagerMixin):
     # -- processes ---------------------------------------------------------------------------
 
     async def start(self, name: str, module: str, arguments: Sequence[str] = ()) -> RemoteProcess:
-        """See :class:`~laminar.hosting.host.Host`."""
         if self._tasks.cancel_scope.cancel_called:  # by an error, which is about to end the block
             await anyio.sleep_forever()
         variables = {option_names.VARIABLE: os.environ.get(option_names.VARIABLE, "")}

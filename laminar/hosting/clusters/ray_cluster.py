@@ -18,7 +18,7 @@ from ray.exceptions import RayActorError, RayError, RayTaskError
 from ray.util import placement_group, placement_group_table, remove_placement_group
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
-from laminar.errors import ConfigError, StreamBrokenError
+from laminar.errors import ConfigError
 from laminar.hosting.agents import agent
 from laminar.hosting.agents.agent import Ticket
 from laminar.hosting.agents.capacity import IMPATIENT, MACHINE_LOST, Patience, Review
@@ -31,9 +31,9 @@ from laminar.hosting.clusters.resources import (
 )
 from laminar.hosting.cores import Sizer, WorkerSize
 from laminar.io.memory_budget import FIXED_PART_BYTES
-from laminar.net.address import format_addr
+from laminar.net.address import format_addr, parse_addr
+from laminar.net.library_sockets import check_reachable
 from laminar.net.tasks import closed_on_error
-from laminar.net.tcp import check_answers
 from laminar.support.option_names import spell
 
 CONNECT_S: Final = 5.0
@@ -83,9 +83,9 @@ class RayCluster:
             address = address or os.environ.get("RAY_ADDRESS")
             try:
                 if address not in (None, "auto"):  # Ray would try for more than a minute
-                    check_answers(address.rpartition("://")[2], CONNECT_S)
+                    check_reachable(*parse_addr(address.rpartition("://")[2]), CONNECT_S)
                 ray.init(address or "auto", log_to_driver=False, logging_level=logging.ERROR)
-            except (ConnectionError, ValueError, RuntimeError, StreamBrokenError) as error:
+            except (OSError, ValueError, RuntimeError) as error:
                 raise ConfigError(
                     f"cannot connect to Ray at {address or 'this machine'}: run the command on a "
                     f"Ray node, for example with `ray job submit`, or pass {spell('--scheduler')} "
