@@ -49,7 +49,12 @@ IMPORTED_LATE = {
     "flow": ["laminar.io.read.readers", "laminar.node.node"],
 }
 NEVER_IMPORTED = {
-    "sql": ["laminar.compute.program", "laminar.batch.worker.attempt", "laminar.node.node"],
+    "sql": [
+        "pandas",
+        "laminar.compute.program",
+        "laminar.batch.worker.attempt",
+        "laminar.node.node",
+    ],
     "map_batches": ["datafusion", "pandas", "laminar.query.planning", "laminar.node.node"],
     "run_shuffle": ["pyarrow", "numpy"],
     "flow": ["pandas", "laminar.consensus.replica", "laminar.flow.testing"],
@@ -136,6 +141,13 @@ def test_annotations_resolve_although_their_modules_load_late(function):
 
 def test_annotations_of_a_stream_resolve_without_arrow():
     assert "buffers" in typing.get_type_hints(TcpStream.send_vectored)
+
+
+@pytest.mark.parametrize("setting", ["enable", "disable"])
+def test_late_imports_leave_garbage_collection_as_it_was(setting):
+    code = f"import gc, laminar; gc.{setting}(); {CALLS['sql']}; print(gc.isenabled())"
+    printed = subprocess.check_output([sys.executable, "-c", code], text=True)
+    assert printed == f"{setting == 'enable'}\n"
 
 
 def test_a_submodule_of_a_lazy_package_is_an_attribute():

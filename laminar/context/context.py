@@ -41,6 +41,7 @@ from laminar.hosting.local import LocalHost
 from laminar.support.exits import at_exit, cancel_at_exit
 from laminar.support.forks import inherited_error, unless_forked
 from laminar.support.interrupts import passes_interrupts
+from laminar.support.lazy_exports import Importing
 from laminar.support.termination import unwinding_on_sigterm
 from laminar.support.threads import Caller
 
@@ -303,7 +304,8 @@ class Context(FunctionMethods):
         Raises the errors of :func:`laminar.sql`. If any statement fails, no table or view changes.
         """
         # Imported late, so that map_partitions alone does not wait for the query planner to load.
-        from laminar.context.sql_call import SqlCall
+        with Importing():
+            from laminar.context.sql_call import SqlCall
 
         options.update(query=query, data=dict(inputs or {}), explain=explain)
         return self._run_job(SqlCall, str(query), options)

@@ -22,6 +22,7 @@ from laminar.errors import LaminarError
 from laminar.hosting.cores import WorkerSize
 from laminar.hosting.local import LocalHost
 from laminar.io.input_options import InputOptions
+from laminar.support.lazy_exports import Importing
 
 
 def single_call(method: str, subject: object, data: Any, **options: Any) -> Any:
@@ -39,7 +40,8 @@ def single_call(method: str, subject: object, data: Any, **options: Any) -> Any:
                 modules = query.WORKER_MODULES if is_query else compute.WORKER_MODULES
                 arguments = worker_arguments(0, 0, size, modules)
                 stack.enter_context(host.preloading(WORKER_MODULE, [arguments]))
-        from laminar.context.context import SingleCallContext
+        with Importing():
+            from laminar.context.context import SingleCallContext
 
         context = stack.enter_context(SingleCallContext(host, worker_keywords))
         return getattr(context, method)(subject, data, **options)

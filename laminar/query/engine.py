@@ -20,6 +20,7 @@ from laminar.arrow.codec import empty_batch
 from laminar.errors import ConfigError
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
+from laminar.query.engine_import import import_datafusion
 from laminar.query.memory import MERGED_RUNS_MAX, Memory
 from laminar.query.plan import building, scans
 from laminar.query.plan import operators as ops
@@ -102,6 +103,7 @@ class Engine:
     def __init__(
         self, folder: Path, memory: Memory, cores: int, batch_rows: int, session: Session
     ) -> None:
+        import_datafusion()
         from datafusion import RuntimeEnvBuilder, SessionConfig, SessionContext
         from datafusion.object_store import LocalFileSystem
 

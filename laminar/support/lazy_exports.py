@@ -6,6 +6,7 @@ checkers and editors read the same file.
 
 from __future__ import annotations
 
+import gc
 from importlib import import_module
 
 TYPE_CHECKING = False  # type checkers treat it as True; avoids the cost of importing typing
@@ -22,7 +23,8 @@ def export_lazily(package: dict[str, Any]) -> Callable[[str], object]:
 
     def load(name: str) -> object:
         if name in modules:
-            package[name] = getattr(import_module(modules[name]), name)
+            with Importing():
+                package[name] = getattr(import_module(modules[name]), name)
             return package[name]
         submodule = f"{package['__name__']}.{name}"
         try:
@@ -35,6 +37,18 @@ def export_lazily(package: dict[str, Any]) -> Callable[[str], object]:
     package["__all__"] = list(modules)
     package["__dir__"] = lambda: sorted({*package, *modules})
     return load
+
+
+class Importing:
+    """Pauses garbage collection for a block of imports, whose objects all survive."""
+
+    def __enter__(self) -> None:
+        self._was_enabled = gc.isenabled()
+        gc.disable()
+
+    def __exit__(self, *_: object) -> None:
+        if self._was_enabled:
+            gc.enable()
 
 
 class LazyModule:

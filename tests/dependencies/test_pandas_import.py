@@ -51,3 +51,25 @@ def test_pyarrow_ignores_hidden_pandas_until_it_is_revealed():
     assert imported_pandas == "False"
     assert nulls_while_hidden == "0"
     assert nulls_once_revealed == "1"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "access",
+    [
+        "import datafusion; spark = datafusion.functions.spark",
+        "from datafusion.functions import spark",
+        "import datafusion.functions.spark as spark",
+    ],
+)
+def test_a_driver_defers_the_module_that_loads_pandas(access):
+    program = f"""
+import sys, pyarrow as pa
+from laminar.query.engine_import import import_datafusion
+import_datafusion()
+print("pandas" in sys.modules)
+{access}
+print("pandas" in sys.modules, callable(spark.sha1))
+print(pa.array(sys.modules["pandas"].Series([float("nan")])).null_count)
+"""
+    assert run_in_worker(program, []) == ["False", "True", "True", "1"]

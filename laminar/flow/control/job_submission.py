@@ -27,6 +27,7 @@ from laminar.node.config import NodeConfig
 from laminar.storage.opening import open_store
 from laminar.storage.store import Store, check_name
 from laminar.support.interrupts import passes_interrupts
+from laminar.support.lazy_exports import Importing
 
 
 @checks_arguments(job="a stream without a sink is no job, so end it with .write(sink)")
@@ -107,7 +108,8 @@ def run(
             host = cluster_host(
                 on, one_per_core(workers), scheduler=scheduler, advertise=advertise, options=network
             )
-        from laminar.flow.control.job_run import JobRun
+        with Importing():
+            from laminar.flow.control.job_run import JobRun
 
         job_run = JobRun(
             job=job,
