@@ -20,6 +20,7 @@ from laminar.arrow.codec import empty_batch
 from laminar.errors import ConfigError
 from laminar.io.memory_budget import MIB
 from laminar.io.schema import conform
+from laminar.query import int256
 from laminar.query.engine_import import import_datafusion
 from laminar.query.memory import MERGED_RUNS_MAX, Memory
 from laminar.query.plan import building, scans
@@ -130,7 +131,7 @@ class Engine:
         self.context: Any = SessionContext(config, runtime.with_temp_file_path(folder))
         scheme, host = ops.STORE.split("://")
         self.context.register_object_store(f"{scheme}://", LocalFileSystem(str(folder)), host)
-        for function in _spark_functions():
+        for function in (*_spark_functions(), *int256.functions()):
             self.context.register_udf(function)
 
     def set_batch_rows(self, rows: int) -> None:

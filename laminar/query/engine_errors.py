@@ -21,8 +21,9 @@ EXTREME_VALUE: Final = (
     "a value in a sliding window is too large or too small for exact sums, except in a frame such "
     "as 'rows 100 preceding' or shorter; for other frames, scale, round or filter out such values"
 )
+UNPACKED_VALUE: Final = "a value in a long sliding frame is nan, infinite or very large"
 LARGE_SUMS: Final = "integers are so large that their sums need an overflow check in every row"
-"""The two messages of an :class:`~laminar.errors.ExtremeValueError`."""
+"""The messages of an :class:`~laminar.errors.ExtremeValueError`."""
 
 TIME_OUT_OF_RANGE: Final = "a time or a duration does not fit the unit of its type"
 FAR_TRY_CAST: Final = f"{TIME_OUT_OF_RANGE}, in try_cast"
@@ -70,7 +71,7 @@ def engine_errors(where: str) -> Iterator[None]:
         raise
     except BaseException as error:
         reason = reason_of(error)
-        if reason in (EXTREME_VALUE, LARGE_SUMS):
+        if reason in (EXTREME_VALUE, UNPACKED_VALUE, LARGE_SUMS):
             raise ExtremeValueError(reason) from error
         failure = QueryError(f"{where}: {_explain_exhaustion(reason)}")
         if _PYTHON_ERROR.search(str(error)):

@@ -9,6 +9,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 import pytest
 
+from laminar.query.engine_errors import UNPACKED_VALUE
 from tests.query.generated.binder import bound_script, engine_with
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
@@ -61,7 +62,8 @@ def test_a_sliding_sum_is_that_of_its_own_frame(unit, before, after, tmp_path):
     text = f"""select sum(x) over w, avg(x) over w from t
         window w as (order by id {unit} between {before} preceding and {end}) order by id"""
     outcome = run(text, {"t": tmp_path}, workers=1)
-    assert (len(outcome.table), outcome.notes) == (len(values), ())
+    notes = (f"read twice: {UNPACKED_VALUE}",) if unit == "range" else ()
+    assert (len(outcome.table), outcome.notes) == (len(values), notes)
     for row, actual in enumerate(rows_of(outcome.table)):
         frame = values[max(0, row - before) : max(0, row + after + 1)]
         frame = [value for value in frame if value is not None]
@@ -121,3 +123,31 @@ def test_a_guarded_condition_still_skips_files(tmp_path):
     (tmp_path / "day=3/0.parquet").write_text("opening this file is an error")
     text = "select n from (select * from t where n > 0) where 10 / day = 10"
     assert rows_of(run(text, {"t": tmp_path}, workers=1).table) == [(1,)]
+
+
+@pytest.mark.parametrize("partition", ["", "partition by k"])
+@pytest.mark.parametrize("seed", range(2))
+def test_a_long_frame_of_ordinary_values_is_exact_in_one_pass(seed, partition, tmp_path):
+    rng = random.Random(seed)
+    values = [
+        rng.choice([None, 0.0, rng.uniform(-1, 1) * 10 ** rng.randint(-9, 14)]) for _ in range(400)
+    ]
+    rows = {"id": range(400), "k": rng.choices("abc", k=400), "at": rng.choices(range(90), k=400)}
+    pq.write_table(pa.table(rows | {"x": values}), tmp_path / "0.parquet")
+    text = f"""select sum(x) over w, avg(x) over w from t
+        window w as ({partition} order by "at" range between 3 preceding and 1 following)
+        order by id"""
+    outcome = run(text, {"t": tmp_path})
+    assert outcome.notes == ()
+    for row, found in enumerate(rows_of(outcome.table)):
+        frame = [
+            value
+            for key, at, value in zip(rows["k"], rows["at"], values, strict=True)
+            if -3 <= at - rows["at"][row] <= 1 and value is not None
+            if not partition or key == rows["k"][row]
+        ]
+        if frame:
+            expected = math.fsum(frame), math.fsum(frame) / len(frame)
+            assert found == pytest.approx(expected, rel=1e-15, abs=0)
+        else:
+            assert found == (None, None)

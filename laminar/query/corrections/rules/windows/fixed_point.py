@@ -2,7 +2,7 @@
 
 A row that leaves a sliding frame then leaves no rounding error in a sum or in :mod:`.moments`.
 
-A double is multiplied by a power of two, the *scale*, and cast to :data:`INT256`. That works only
+A double is multiplied by a power of two, the *scale*, and cast to an integer. That works only
 for a limited range of magnitudes. Any other value fails the query with ``EXTREME_VALUE``, and the
 query restarts with ``expects_extreme_values``, which avoids fixed point for short frames.
 """
@@ -20,12 +20,8 @@ from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.barriers import fail_if
 from laminar.query.corrections.rules.equality.canonical import float_literal
-from laminar.query.engine_errors import EXTREME_VALUE
-
-INT256: Final = "Decimal256(76, 0)"
-
-_HALF_UNIT: Final = 2**126
-"""A :data:`INT256` is cut here into two parts, each of which fits 38 digits."""
+from laminar.query.engine_errors import EXTREME_VALUE, UNPACKED_VALUE
+from laminar.query.int256 import INT256, LOW_BITS, LOW_FIELD, TO_DOUBLE, TO_INT256
 
 _SCALE: Final = 2.0**140
 _MAGNITUDES: Final = (1e-26, 1e21)
@@ -34,33 +30,16 @@ _MAGNITUDES: Final = (1e-26, 1e21)
 _WIDE_RADIX: Final = 2**32
 _PACKED_RADIX: Final = 2**10
 _PACKED_ROWS_MAX: Final = 1000
-"""The longest frame for :func:`_packed_sum`, whose counters must stay below their radix."""
-_PACKED_COUNT_UNIT: Final = 2**221
+"""The longest frame whose packed sum has room for counters, which must stay below their radix."""
+_LONG_FRAME_MAGNITUDES: Final = (_MAGNITUDES[0], 2.0**49)
+"""The values of which a packed sum can hold ``2**31``."""
+_PACKED_COUNT_UNIT: Final = 2**LOW_BITS
 _PACKED_INFINITY_UNIT: Final = float(_PACKED_COUNT_UNIT * _PACKED_RADIX)
 
 
 def double(value: float) -> Expr:
     """Return a constant of type DOUBLE."""
     return float_literal(repr(value), pa.float64())
-
-
-def _int256(value: int) -> str:
-    return f"arrow_cast('{value:d}', '{INT256}')"
-
-
-def _short_to_int256(value: str) -> str:
-    """Return the SQL that converts a whole double of up to 38 digits."""
-    return f"arrow_cast(arrow_cast({value}, 'Decimal128(38, 0)'), '{INT256}')"
-
-
-def _to_int256(value: str) -> str:
-    """Return the SQL that converts a whole double, in half the time of DataFusion's cast."""
-    unit = double(float(_HALF_UNIT)).key
-    high = f"trunc({value} / {unit})"
-    # Spelled differently, or DataFusion would compute it early, and carry it through the sort.
-    high_again = f"trunc({value} * {double(1 / _HALF_UNIT).key})"
-    low = f"{value} - {high_again} * {unit}"
-    return f"{_short_to_int256(high)} * {_int256(_HALF_UNIT)} + {_short_to_int256(low)}"
 
 
 def is_finite(value: Expr) -> Expr:
@@ -74,23 +53,28 @@ def scale_up(value: Expr, scale: float, magnitudes: tuple[float, float]) -> Expr
 
     An absolute value outside ``magnitudes``, apart from 0, fails the query with ``EXTREME_VALUE``.
     """
+    scaled = _checked_product(value, scale, magnitudes, EXTREME_VALUE)
+    return ex.case(ex.negated(is_finite(value)), double(0), scaled)
+
+
+def _checked_product(
+    value: Expr, scale: float, magnitudes: tuple[float, float], failure: str
+) -> Expr:
     smallest, largest = magnitudes
     magnitude = ex.call("abs", value)
     is_nonzero = ex.infix(">", magnitude, double(0))
     is_too_small = ex.all_of([is_nonzero, ex.infix("<", magnitude, double(smallest))])
-    is_too_large = ex.infix(">", magnitude, double(largest))
-    is_extreme = ex.infix("OR", is_too_small, is_too_large)
-    return ex.case(
-        *(ex.negated(is_finite(value)), double(0)),
-        *(is_extreme, fail_if(is_extreme, EXTREME_VALUE, value)),
-        ex.infix("*", value, double(scale)),
-    )
+    is_extreme = ex.infix("OR", is_too_small, ex.infix(">", magnitude, double(largest)))
+    product = ex.infix("*", value, double(scale))
+    return ex.case(is_extreme, fail_if(is_extreme, failure, value), product)
 
 
 # --- Sums and averages ---
 
 
-def exact_sliding_sum(call: Call, frame_rows: float, compute: Compute) -> Expr:
+def exact_sliding_sum(
+    call: Call, frame_rows: float, compute: Compute, *, is_cautious: bool
+) -> Expr:
     """Return the sum or average ``call``, over at most ``frame_rows`` rows and the current one.
 
     Finite values are added in fixed point, and infinities are counted, so a row that leaves the
@@ -103,52 +87,51 @@ def exact_sliding_sum(call: Call, frame_rows: float, compute: Compute) -> Expr:
 
     A NaN counts as both infinities, whose sum is NaN again. The two counters are the digits of one
     integer: ``positive_infinities + radix * negative_infinities``.
+
+    Each window function costs as much as the original call, so a single one sums all fields. In a
+    long frame, that leaves no room for the counters, nor for the largest values. Either restarts
+    the query, and the plan that ``is_cautious`` has a second function.
     """
-    if frame_rows <= _PACKED_ROWS_MAX:
-        return _packed_sum(call, compute)
-    return _sum_with_separate_counters(call, compute)
-
-
-def _sum_with_separate_counters(call: Call, compute: Compute) -> Expr:
-    """Use one window function for the finite values, and another for the infinities."""
     value = ex.cast(call.args[0], "Float64")
-    scaled_value = scale_up(value, _SCALE, _MAGNITUDES)
-    scaled_result = compute(replace(call, args=(scaled_value,), conversion=_to_int256("{0}")))
-    increment = _infinity_increment(value, _WIDE_RADIX)
-    infinity_counters = compute(replace(call, name="sum", args=(increment,)))
-    finite_result = ex.infix("/", ex.cast(scaled_result, "Float64"), double(_SCALE))
-    return _add_infinities(finite_result, infinity_counters, _WIDE_RADIX)
+    if frame_rows <= _PACKED_ROWS_MAX:
+        increment = _infinity_increment(value, _PACKED_RADIX)
+        infinity_field = ex.infix("*", increment, double(_PACKED_INFINITY_UNIT))
+        summand = ex.infix("+", scale_up(value, _SCALE, _MAGNITUDES), infinity_field)
+        total, upper_fields = _packed_sum(call, summand, compute)
+        count = ex.infix("%", upper_fields, double(_PACKED_RADIX))
+        counters = ex.call("floor", ex.infix("/", upper_fields, double(_PACKED_RADIX)))
+        finite_result = total if call.name == "sum" else ex.infix("/", total, count)
+        return _add_infinities(finite_result, counters, _PACKED_RADIX)
+    if not is_cautious:
+        summand = _checked_product(value, _SCALE, _LONG_FRAME_MAGNITUDES, UNPACKED_VALUE)
+        total, count = _packed_sum(call, summand, compute)
+        return total if call.name == "sum" else ex.infix("/", total, count)
+    integer = ex.call(TO_INT256, scale_up(value, _SCALE, _MAGNITUDES))
+    scaled_result = ex.cast(compute(replace(call, args=(integer,))), "Float64")
+    counters = compute(replace(call, name="sum", args=(_infinity_increment(value, _WIDE_RADIX),)))
+    return _add_infinities(ex.infix("/", scaled_result, double(_SCALE)), counters, _WIDE_RADIX)
 
 
-def _packed_sum(call: Call, compute: Compute) -> Expr:
-    """Use a single window function, since each one costs as much as the original call.
+def _packed_sum(call: Call, summand: Expr, compute: Compute) -> tuple[Expr, Expr]:
+    """Return the frame's sum of the finite values, and the upper fields of the summed integer.
 
-    The summed integer has three fields::
+    ::
 
         bits 0 to 220     the signed sum of the finite values
-        bits 221 to 230   the number of values
-        from bit 231      the two counters of infinities
+        from bit 221      the number of values
+        from bit 231      in a short frame, the two counters of infinities
 
     The upper fields are read from the integer as a double, because dividing it is slow.
     """
-    value = ex.cast(call.args[0], "Float64")
-    infinity_unit = double(_PACKED_INFINITY_UNIT)
-    infinity_field = ex.infix("*", _infinity_increment(value, _PACKED_RADIX), infinity_unit)
-    summand = ex.infix("+", scale_up(value, _SCALE, _MAGNITUDES), infinity_field)
-    count_unit = _int256(_PACKED_COUNT_UNIT)
-    convert_and_count = f"{_to_int256('{0}')} + {count_unit}"
-    packed = compute(replace(call, name="sum", args=(summand,), conversion=convert_and_count))
-
-    count_units = ex.infix("/", ex.cast(packed, "Float64"), double(float(_PACKED_COUNT_UNIT)))
-    upper_fields = ex.call("round", count_units)
-    difference = f"({{0}} - {_short_to_int256('{1}')} * {count_unit})"
-    finite_sum = ex.cast(Expr("FORMULA", difference, (packed, upper_fields)), "Float64")
-    finite_result = ex.infix("/", finite_sum, double(_SCALE))
-    if call.name != "sum":
-        value_count = ex.infix("%", upper_fields, double(_PACKED_RADIX))
-        finite_result = ex.infix("/", finite_result, value_count)
-    infinity_counters = ex.call("floor", ex.infix("/", upper_fields, double(_PACKED_RADIX)))
-    return _add_infinities(finite_result, infinity_counters, _PACKED_RADIX)
+    conversion = f"({TO_INT256}({{0}}) + arrow_cast('{_PACKED_COUNT_UNIT:d}', '{INT256}'))"
+    if call.partition:  # the window would convert each partition with a call of its own
+        call = replace(call, args=(Expr("FORMULA", conversion, [summand]),))
+    else:
+        call = replace(call, args=(summand,), conversion=conversion)
+    packed = compute(replace(call, name="sum"))
+    total = ex.infix("/", ex.call(LOW_FIELD, packed), double(_SCALE))
+    count_units = ex.infix("/", ex.call(TO_DOUBLE, packed), double(float(_PACKED_COUNT_UNIT)))
+    return total, ex.call("round", count_units)
 
 
 def _infinity_increment(value: Expr, radix: int) -> Expr:

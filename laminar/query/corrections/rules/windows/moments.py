@@ -22,8 +22,9 @@ from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.calls import Call, Compute
 from laminar.query.corrections.algebra.expressions import Expr
 from laminar.query.corrections.rules.barriers import fail_if
-from laminar.query.corrections.rules.windows.fixed_point import INT256, double, is_finite, scale_up
+from laminar.query.corrections.rules.windows.fixed_point import double, is_finite, scale_up
 from laminar.query.engine_errors import EXTREME_VALUE
+from laminar.query.int256 import INT256, TO_INT256
 
 MOMENT_PREFIXES: Final = ("var", "stddev", "covar", "corr", "regr_")
 """The prefixes of the names of all aggregates that are based on moments."""
@@ -100,7 +101,7 @@ def moments_from_sums(call: Call, compute: Compute) -> Moments:
     The moments of a frame with a NaN or an infinity are NaN.
     """
     values = _arguments_of_complete_rows(call)
-    integers = [ex.cast(scale_up(value, _SCALE, _MAGNITUDES), INT256) for value in values]
+    integers = [ex.call(TO_INT256, scale_up(value, _SCALE, _MAGNITUDES)) for value in values]
 
     def frame_sum(value: Expr) -> Expr:
         return compute(replace(call, name="sum", args=(value,)))

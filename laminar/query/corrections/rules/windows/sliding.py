@@ -70,7 +70,9 @@ def correct_sliding_aggregate(call: Call, compute: Compute, catalog: Catalog) ->
             "join each row with its frame, and use GROUP BY"
         )
     if is_float_sum:
-        return exact_sliding_sum(call, frame_rows, compute)
+        return exact_sliding_sum(
+            call, frame_rows, compute, is_cautious=catalog.expects_extreme_values
+        )
     method = moments.moments_from_lists if is_listed else moments.moments_from_sums
     return moments.statistic(call.name, method(call, compute))
 
