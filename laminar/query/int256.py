@@ -78,5 +78,5 @@ def _values(array: Any, dtype: type, width: int) -> npt.NDArray[Any]:
 def _with_nulls_of(model: Any, kind: pa.DataType, values: npt.NDArray[Any]) -> Any:
     bitmap = None
     if model.null_count:
-        bitmap = pa.py_buffer(np.packbits(valid_rows(model), bitorder="little"))
+        bitmap = buffer_of(np.packbits(valid_rows(model), bitorder="little"))
     return pa.Array.from_buffers(kind, len(model), [bitmap, buffer_of(values.ravel())])
