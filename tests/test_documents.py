@@ -92,6 +92,11 @@ def test_only_the_changelog_names_an_earlier_release(page):
 
 
 @pytest.mark.skipif(not (ROOT / "laminar").exists(), reason="the sources are not here")
+def test_the_manual_stays_short():
+    """To add a page, shorten another."""
+    assert sum(len(page.read_text().split()) for page in (ROOT / "docs").rglob("*.md")) <= 105_000
+
+
 def test_the_architecture_has_the_layers_and_the_imports_of_the_code():
     rows = re.findall(
         r"^\|[^|]*\| `(\w+)` \|[^|]*\|([^|]*)\|$",
