@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Final
 
 import anyio
@@ -53,6 +54,8 @@ class SourceRun:
         first, *others = (self._links[branch.name] for branch in reader.stage.outputs)
         read = reader.stage.source.read(dict(reader.positions))
         ordered = reader.stage.source.ordered
+        # A poll waits for rows, so many quiet sources would occupy all the shared threads.
+        in_own_thread = partial(anyio.to_thread.run_sync, limiter=anyio.CapacityLimiter(1))
         with closing(ReadAhead(read, ordered=ordered, until_idle=reader.stops_early)) as items:
             async with first.source(*others) as source:
                 await self._send(source, reader.start())
@@ -60,7 +63,7 @@ class SourceRun:
                     if reader.should_pause():
                         await anyio.sleep(PAUSE_S)
                     else:
-                        await self._send(source, await anyio.to_thread.run_sync(self._poll, items))
+                        await self._send(source, await in_own_thread(self._poll, items))
                 if reader.is_caught_up:
                     await self._settle(source)
                 self.is_done = True
