@@ -147,7 +147,8 @@ class SourceReader:
         self._advance_clocks(now_us)
         self._deferred_us += elapsed_us
         is_due = self._deferred_us >= BACKLOG_WATERMARK_INTERVAL_US
-        defer = turn.rows >= BACKLOG_ROWS and not is_due
+        # Nothing is sent during a pause, so the receiver would lack the watermark until its end.
+        defer = turn.rows >= BACKLOG_ROWS and not is_due and not self.should_pause()
         if not defer:
             self._deferred_us = 0
         return self._complete(turn, changed, defer=defer)

@@ -268,6 +268,15 @@ def test_a_source_that_runs_ahead_is_paused_while_the_other_advances(monkeypatch
     assert not fast.should_pause()
 
 
+def test_no_watermark_is_deferred_before_a_pause(monkeypatch):
+    monkeypatch.setattr(watermarks, "AHEAD_ROWS_MAX", 3)
+    monkeypatch.setattr(source_reader, "BACKLOG_ROWS", 2)
+    worker = Worker(timed().key_by("key").join(timed().key_by("key"), within=1))
+    worker.read(1, source=1)
+    assert [worker.read(10, 20), worker.read(30, 40)] == [BEGIN_OF_TIME, 40 * S]
+    assert worker.readers[0].should_pause()
+
+
 @pytest.mark.parametrize("ordered", [False, True])
 def test_a_worker_that_runs_ahead_is_paused_if_its_rows_wait_for_the_others(ordered, monkeypatch):
     monkeypatch.setattr(watermarks, "AHEAD_ROWS_MAX", 3)
