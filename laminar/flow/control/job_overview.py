@@ -63,7 +63,7 @@ class JobOverview:
         self._numbers = {step.key: number for number, step in enumerate(self._steps, 1)}
         self._first: dict[str, Reading] = {}
         self._recent: dict[str, deque[Reading]] = {}
-        """Also of lost workers, whose rows stay in the totals."""
+        """Standbys and lost workers keep only their last report, whose rows are in the totals."""
         self._checkpoints: deque[JobStatistics] = deque(maxlen=CHECKPOINTS_MAX)
         self._recorder = Recorder()
 
@@ -90,6 +90,9 @@ class JobOverview:
         """
         if job.checkpoint and all(job.checkpoint != old.checkpoint for old in self._checkpoints):
             self._checkpoints.appendleft(job)
+        for worker in self._recent.keys() - set(active):
+            self._first[worker] = last = self._recent[worker][-1]
+            self._recent[worker] = deque([last])
         latest = {worker: self._recent[worker][-1] for worker in active}
         silent = {
             worker: duration(seconds - reading.received_s)
@@ -102,7 +105,7 @@ class JobOverview:
             if worker not in silent and len(self._recent[worker]) > 1
         }
         loads = [self._load(step, periods) for step in self._steps]
-        limit = describe_limit(loads) if periods else ""
+        limit = describe_limit(loads) if periods and job.epochs else ""
         if silent:
             worker = min(silent)
             limit = f"Limited by {worker}, which has been unresponsive for {silent[worker]}."
@@ -149,6 +152,7 @@ class JobOverview:
         watermark = min((reading.of(step.key).watermark for reading in active), default=END_OF_TIME)
         has_time = BEGIN_OF_TIME < watermark < END_OF_TIME
         is_sink = step.key.startswith("sink")
+        waiting = max((min(1.0, it.blocked + it.paused) for it in load.workers), default=None)
         return StepView(
             number=self._numbers[step.key],
             name=step.name,
@@ -158,7 +162,7 @@ class JobOverview:
             rows_out=None if is_sink else sum(sample.rows_out for sample in samples),
             rows_per_s=load.rows_per_s if load.workers else None,
             busy=load.busy if load.workers else None,
-            blocked=load.blocked if load.workers and not is_sink else None,
+            blocked=None if is_sink else waiting,
             watermark=format_time(watermark) if has_time else None,
             lag_s=now - watermark / 1e6 if has_time else None,
         )
@@ -180,6 +184,8 @@ def _load_on(worker: str, key: str, first: Reading, last: Reading) -> Load:
             name: share(before.functions_s.get(name, 0.0), total_s)
             for name, total_s in after.functions_s.items()
         },
+        share(before.paused_s, after.paused_s),
+        after.rows_in,
     )
 
 

@@ -22,6 +22,8 @@ NOTABLE: Final = 0.2
 UNEVEN_FACTOR: Final = 2
 """A worker stands out if it has this multiple of the average of the others."""
 
+TITLES_MAX: Final = 3
+
 
 class Load(NamedTuple):
     """What a step has done on one worker lately. Times are fractions of that period."""
@@ -32,10 +34,13 @@ class Load(NamedTuple):
     blocked: float
     reading: float
     functions: Mapping[str, float]
+    paused: float = 0.0
+    rows: int = 0
+    """The incoming rows of the whole run."""
 
 
 class StepLoad(NamedTuple):
-    """The load of a step on each active worker. Its shares are the highest of any worker."""
+    """The load of a step on each active worker."""
 
     title: str
     is_source: bool
@@ -49,18 +54,19 @@ class StepLoad(NamedTuple):
 
     @property
     def busy(self) -> float:
-        """The share of time in the step's own work."""
+        """The highest share of time in the step's own work."""
         return max(load.busy for load in self.workers)
 
     @property
     def blocked(self) -> float:
-        """The share of time in which it waits for a later step."""
+        """The highest share of time in which it waits for a later step to take its rows."""
         return max(load.blocked for load in self.workers)
 
     @property
     def reading(self) -> float:
-        """The share of time in which a source waits for its input."""
-        return max(load.reading for load in self.workers)
+        """The share of time in which a source waits for its input, on all workers with rows."""
+        shares = (load.reading for load in self.workers if load.rows_per_s)
+        return min(shares, default=max(load.reading for load in self.workers))
 
 
 def describe_limit(steps: Sequence[StepLoad]) -> str:
@@ -91,7 +97,8 @@ def describe_limit(steps: Sequence[StepLoad]) -> str:
 
 
 def _titles(steps: Sequence[StepLoad]) -> str:
-    return " and ".join(step.title for step in steps)
+    more = f" and {len(steps) - TITLES_MAX} more" if len(steps) > TITLES_MAX else ""
+    return " and ".join(step.title for step in steps[:TITLES_MAX]) + more
 
 
 def _describe_busy(step: StepLoad) -> str:
@@ -106,7 +113,8 @@ def _describe_busy(step: StepLoad) -> str:
     text += f" on {load.worker}"
     if _stands_out(load.rows_per_s, [other.rows_per_s for other in others]):
         text += f", which has {load.rows_per_s / step.rows_per_s:.0%} of the step's rows"
-        if step.is_keyed:
+        # A slow worker also has most rows lately, once the others have finished equal shares.
+        if step.is_keyed and _stands_out(load.rows, [other.rows for other in others]):
             text += " because of a hot key or too few keys"
     return f"{text}."
 

@@ -61,7 +61,8 @@ class SourceRun:
                 await self._send(source, reader.start())
                 while not (reader.ended or reader.is_caught_up):
                     if reader.should_pause():
-                        await anyio.sleep(PAUSE_S)
+                        with self._meter.paused:
+                            await anyio.sleep(PAUSE_S)
                     else:
                         await self._send(source, await in_own_thread(self._poll, items))
                 if reader.is_caught_up:

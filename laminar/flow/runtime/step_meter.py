@@ -28,6 +28,7 @@ class StepSample(NamedTuple):
     busy_s: float = 0.0
     blocked_s: float = 0.0
     reading_s: float = 0.0
+    paused_s: float = 0.0
     functions_s: Mapping[str, float] = {}
 
 
@@ -71,6 +72,8 @@ class StepMeter:
         """The part of ``working`` in which the step waits for a later one to take its rows."""
         self.reading = Stopwatch()
         """The time in which a source waits for its input."""
+        self.paused = Stopwatch()
+        """The time in which a source waits for others to catch up in event time."""
         self._functions: defaultdict[str, Stopwatch] = defaultdict(Stopwatch)
 
     def sample(self) -> StepSample:
@@ -83,6 +86,7 @@ class StepMeter:
             self.working.seconds - blocked_s,
             blocked_s,
             self.reading.seconds,
+            self.paused.seconds,
             {name: stopwatch.seconds for name, stopwatch in self._functions.items()},
         )
 

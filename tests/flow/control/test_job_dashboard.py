@@ -65,11 +65,11 @@ def saying(*parts):
     return lambda page: all(part in page["limit"] for part in parts)
 
 
-def endless(rows=1000, keys=64, pause_s=0.05, name=None):
+def endless(rows=1000, keys=64, pause_s=0.05, name=None, ahead_s=0):
     def made(start):
         for _ in itertools.count(start):
             time.sleep(pause_s)
-            now = pa.array(np.full(rows, time.time_ns() // 1000), pa.timestamp("us"))
+            now = pa.array(np.full(rows, int((time.time() + ahead_s) * 1e6)), pa.timestamp("us"))
             yield pa.record_batch({"k": np.arange(rows) % keys, "at": now})
 
     return flow.read(flow.batches(made), name=name)
@@ -121,6 +121,17 @@ def test_the_slow_and_the_idle_source_of_a_join_are_named():
     job = left.join(right, within=1).write(flow.parquet("out"))
     page = page_where(saying("the input of step 2 (clicks)", "no rows arrive at step 1"), job)
     assert [step["lag_s"] is not None for step in page["steps"]] == [False, True, False, False]
+
+
+def test_a_source_that_is_ahead_in_event_time_is_blocked():
+    fast, slow = endless(300_000, keys=300_000, pause_s=0, ahead_s=100), endless(rows=1)
+    left, right = (rows.event_time("at").key_by("k") for rows in (fast, slow))
+
+    def is_paused(page):
+        source, _, join, _ = page["steps"]
+        return source["rows_per_s"] == 0 and source["blocked"] > 0.5 and join["watermark"]
+
+    page_where(is_paused, left.join(right, within=1).write(flow.parquet("out")))
 
 
 def test_counts_and_checkpoints_continue_after_a_lost_worker():

@@ -63,6 +63,35 @@ def test_nothing_is_shown_before_it_is_measured():
         assert {step.rows_per_s, step.busy, step.blocked, step.watermark, step.lag_s} == {None}
 
 
+def test_nothing_is_said_about_the_limit_of_a_job_that_is_starting():
+    job = joined()
+    for second in (0, 1):
+        report(job, "a", second)
+    overview = job.overview(replace(PROGRESS, epochs=0), ["a"], 1, NOW)
+    assert (overview.headline.state, overview.limit) == ("starting", "")
+
+
+def test_a_paused_source_is_blocked_but_not_by_the_network():
+    job = joined()
+    for second in (0, 1):
+        slow = StepSample(rows_in=second, reading_s=second)
+        steps = {"source 0": StepSample(paused_s=second), "source 1": slow}
+        job.add("a", Reading(second, second, {}, steps))
+    overview = job.overview(PROGRESS, ["a"], 1, NOW)
+    assert overview.steps[0].blocked == 1
+    assert overview.limit.startswith("Limited by the input of step 2")
+
+
+@pytest.mark.parametrize("outcome", ["", "finished"])
+def test_the_time_as_a_standby_is_no_part_of_a_load(outcome):
+    job = joined()
+    for second in range(5):
+        report(job, "a", second)
+        job.overview(PROGRESS, [], second, NOW)
+    report(job, "a", 5, busy_s=1)
+    assert job.overview(PROGRESS, ["a"], 5, NOW, outcome).steps[0].busy == 1
+
+
 def test_loads_are_recent_until_the_job_ends():
     job = joined()
     for second in range(21):

@@ -79,6 +79,20 @@ def test_a_slow_source_is_named_before_idle_and_ended_ones(steps, data, busy):
         assert (source.title in idle) == (source is not slow and source.reading == 1)
 
 
+@given(jobs(workers_min=2))
+def test_a_worker_without_rows_does_not_make_its_source_wait(steps):
+    change(steps[0], rows_per_s=0, reading=1)
+    change(steps[0], slice(1), rows_per_s=3, busy=0.6, reading=0.4)
+    assert describe_limit(steps).endswith("waiting for rows 40% of the time.")
+    change(steps[0], slice(1), busy=0.75, reading=0.1)
+    assert describe_limit(steps).startswith("Limited by <0>: busy 75%")
+
+
+def test_only_the_first_of_many_sources_are_named():
+    steps = [StepLoad(f"<{n}>", True, False, [Load("w", 0, 0, 0, 1, {})]) for n in range(200)]
+    assert describe_limit(steps) == "Idle: no rows arrive at <0> and <1> and <2> and 197 more."
+
+
 @given(jobs())
 def test_a_job_without_rows_is_idle(steps):
     for source in sources_of(steps):
@@ -93,9 +107,12 @@ def test_a_hot_key_is_named_only_if_the_busy_worker_has_most_rows(steps, data, b
     worker = data.draw(st.integers(0, len(slow.workers) - 1))
     change(slow, slice(worker, worker + 1), busy=busy)
     assert describe_limit(steps).endswith(f"of the time on w{worker}.")
+    change(slow, rows=5000)
     change(slow, slice(worker, worker + 1), rows_per_s=900 * (len(slow.workers) - 1))
     assert named(steps) == [slow]
-    assert f"on w{worker}, which has 90% of the step's rows" in describe_limit(steps)
+    # So far it only catches up on rows like those that the others have finished.
+    assert describe_limit(steps).endswith(f"on w{worker}, which has 90% of the step's rows.")
+    change(slow, slice(worker, worker + 1), rows=45_000)
     assert ("hot key" in describe_limit(steps)) == slow.is_keyed
 
 
