@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import laminar
 from docs.generate_reference import public_names
 from tests.compat.releases import RELEASES
 from tests.page_examples import complete_programs, examples, missing_lines, run_examples
@@ -110,7 +111,8 @@ def test_the_architecture_has_the_layers_and_the_imports_of_the_code():
     )
     assert list(shown) == layers[: layers.index("net") + 1]
     for package, imports in shown.items():
-        text = "\n".join(it.read_text() for it in (ROOT / "laminar" / package).rglob("*.py"))
+        files = Path(laminar.__file__).with_name(package).rglob("*.py")
+        text = "\n".join(file.read_text() for file in files)
         found = re.findall(r"^ *(?:from|import) laminar(?:\.| import )(\w+)", text, re.MULTILINE)
         assert imports == set(found) & shown.keys() - {package}, package
 
