@@ -75,7 +75,7 @@ def _headline(
     if spec is not None and spec.seed is not None:
         title += f" with seed {spec.seed}"
     state = call.outcome or snapshot.phase
-    if state == "shuffling" and snapshot.computed and snapshot.computed[0]:
+    if state == "shuffling" and snapshot.computed:
         state = "running"  # a map stays in that phase while it calls its function
     if call.error:
         first_line, _, _ = sanitize(call.error).partition("\n")

@@ -52,6 +52,10 @@ def test_a_function_whose_input_is_read_has_no_time_left():
     assert headline.state == "running"
 
 
+def test_a_function_is_running_before_its_first_call_returns():
+    assert run_activity(SPEC, replace(NOW, computed=(0, 16)), CALL).headline.state == "running"
+
+
 def test_the_headline_shows_the_final_state():
     headline = run_activity(SPEC, NOW, CallState("shuffle", "failed", "no space")).headline
     assert (headline.state, headline.ended, headline.left_s) == ("failed: no space", True, None)
