@@ -20,7 +20,7 @@ function showSteps(steps, ended) {
   const rows = steps.map(step => numberedRow(step.number, [step.name, make("small", {}, step.details)], names,
     columns.map(([, field, render]) => step[field] === null ? ["–"] : render(step[field]))));
   return [make("div.wide", {}, table(["step", "", ...names], rows)),
-    make("small", {}, `Busy and blocked are the highest share of any worker in ${ended ? "the whole run" : "the last 5 s"}. A blocked step waits for a later one.`)];
+    make("small", {}, `Busy and blocked are the highest share of any worker in ${ended ? "the whole run" : "the last 5 s"}. A blocked step waits for a later one, or for a source that is behind in event time.`)];
 }
 
 function showCheckpoints(checkpoints) {

@@ -152,7 +152,7 @@ class JobOverview:
         watermark = min((reading.of(step.key).watermark for reading in active), default=END_OF_TIME)
         has_time = BEGIN_OF_TIME < watermark < END_OF_TIME
         is_sink = step.key.startswith("sink")
-        waiting = max((min(1.0, it.blocked + it.paused) for it in load.workers), default=None)
+        waits = (min(1.0, worker.blocked + worker.paused) for worker in load.workers)
         return StepView(
             number=self._numbers[step.key],
             name=step.name,
@@ -162,7 +162,7 @@ class JobOverview:
             rows_out=None if is_sink else sum(sample.rows_out for sample in samples),
             rows_per_s=load.rows_per_s if load.workers else None,
             busy=load.busy if load.workers else None,
-            blocked=None if is_sink else waiting,
+            blocked=None if is_sink else max(waits, default=None),
             watermark=format_time(watermark) if has_time else None,
             lag_s=now - watermark / 1e6 if has_time else None,
         )
