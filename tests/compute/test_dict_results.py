@@ -88,6 +88,8 @@ MOMENT = pd.Timestamp(1001, unit="ns")
         ),
         ([[np.ma.masked_equal([1, 2], 2)]], pa.array([[[1, None]]])),
         ([{"a": [np.ma.masked_equal([1, 2], 2)]}], pa.array([{"a": [[1, None]]}])),
+        ([(np.ma.masked_equal([1, 2], 2),)], pa.array([[[1, None]]])),
+        ([np.array([np.ma.masked_equal([1, 2], 2), None], object)], pa.array([[[1, None], None]])),
     ],
 )
 def test_the_values_of_other_libraries_keep_their_types_and_nulls(values, expected):

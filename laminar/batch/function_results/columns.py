@@ -90,9 +90,11 @@ def _nested_lists(value: Any) -> Any:
     """Within a list, pyarrow converts only arrays of one dimension, and ignores their masks."""
     if isinstance(value, dict):
         return {name: _nested_lists(item) for name, item in value.items()}
-    if isinstance(value, list) and not set(map(type, value)) <= _SCALARS:
-        return list(map(_nested_lists, value))
     is_masked, dimensions = np.ma.isMaskedArray(value), getattr(value, "ndim", 0)
+    if isinstance(value, np.ndarray) and value.dtype == object:
+        return _nested_lists(value.tolist())
+    if isinstance(value, list | tuple) and not set(map(type, value)) <= _SCALARS:
+        return list(map(_nested_lists, value))
     if dimensions > 1:
         return [_nested_lists(row) for row in (value if is_masked else np.asarray(value))]
     if _has_strings(value) or (is_masked and dimensions == 0):
