@@ -14,6 +14,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from laminar.errors import QueryError
+from laminar.query.corrections.rules.equality.canonical import with_canonical_floats
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
 pytestmark = pytest.mark.slow
@@ -185,6 +186,34 @@ def test_nested_floats_are_equal_by_value(nestings, table):
         (select max(n) from (select v, count(*) n from t group by v))"""
     found = rows_of(run(text, table(v=pa.array(values, kind)), workers=2).table)
     assert found == [(len(counts), sum(n * n for n in counts), len(counts), max(counts))]
+
+
+@pytest.mark.parametrize(
+    ("item", "least"), [("x", 0.0), ("[x]", (0.0,)), ("struct(x)", (0.0,)), ("[[x]]", ((0.0,),))]
+)
+@pytest.mark.parametrize("grouping", ["", "group by k"])
+def test_the_least_and_the_distinct_items_are_found_by_value(item, least, grouping, table):
+    inputs = table(k=[1] * 5, x=[1.5, -math.nan, math.nan, -0.0, 0.0])
+    text = f"""select min(v), array_sort(array_agg(v))[1],
+        array_length(array_distinct(array_agg(v))) from (select k, {item} v from t) {grouping}"""
+    assert rows_of(run(text, inputs, workers=2).table) == [(least, least, 3)]
+
+
+def test_a_negative_nan_is_the_greatest_item_of_a_list(table):
+    text = "select array_min(v), isnan(array_max(v)) from t"
+    assert rows_of(run(text, table(v=[[1.5, -math.nan]]), workers=1).table) == [(1.5, True)]
+
+
+@pytest.mark.parametrize("layout", ["sparse", "dense", "runs"])
+def test_floats_in_unions_and_runs_become_canonical(layout):
+    floats, codes = pa.array([9.0, -0.0, -math.nan, None]), pa.array([0] * 4, pa.int8())
+    values = {
+        "sparse": pa.UnionArray.from_sparse(codes, [floats]),
+        "dense": pa.UnionArray.from_dense(codes, pa.array(range(4), pa.int32()), [floats]),
+        "runs": pa.RunEndEncodedArray.from_arrays([1, 2, 3, 4], floats),
+    }[layout]
+    zero, nan, null = with_canonical_floats(values[1:]).to_pylist()
+    assert (str(zero), str(nan), math.copysign(1, nan), null) == ("0.0", "nan", 1, None)
 
 
 def test_a_map_finds_its_float_keys_by_value(table):

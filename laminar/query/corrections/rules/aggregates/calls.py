@@ -27,7 +27,7 @@ from laminar.query.corrections.algebra.expressions import Column, Expr
 from laminar.query.corrections.algebra.relations import Aggregate, CallOperator, Relation
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.aggregates.percentiles import correct_percentile, fraction_of
-from laminar.query.corrections.rules.equality.canonical import canonical, float_literal
+from laminar.query.corrections.rules.equality.canonical import canonical, float_literal, has_floats
 from laminar.query.corrections.rules.scalars.overflow import check_sum
 from laminar.query.corrections.rules.times.arithmetic import is_duration_sum, sum_durations
 from laminar.query.corrections.rules.windows.fixed_point import is_finite
@@ -167,9 +167,9 @@ def _correct_min_max(call: Call, is_grouped: bool, compute: Compute, catalog: Ca
     if data_type == pa.float16():
         widened_call = replace(call, args=(ex.cast(value, "Float32"),))
         return ex.cast(_correct_min_max(widened_call, is_grouped, compute, catalog), "Float16")
-    if pat.is_floating(data_type):
+    if has_floats(data_type):
         catalog.faults.add(Fault.FLOATS)
-        if is_grouped:
+        if is_grouped and pat.is_floating(data_type):
             return _min_max_of_grouped_floats(call, data_type, compute)
         return compute(replace(call, args=(canonical(value, catalog),)))
     return compute(call)

@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.nested_types import any_type
+from laminar.arrow.nested_types import any_type, physical_children
 from laminar.io.nested import map_child_arrays
 from laminar.partition.gather import valid_rows
 from laminar.query.corrections.algebra import expressions as ex
@@ -78,6 +78,11 @@ def with_canonical_floats(values: Any) -> Any:
         return values
     if isinstance(kind, pa.BaseExtensionType):
         return kind.wrap_array(with_canonical_floats(values.storage))
+    if pat.is_union(kind) or pat.is_run_end_encoded(kind):
+        whole = pa.concat_arrays([values])  # has no offset
+        children = list(map(with_canonical_floats, physical_children(whole)))
+        buffers = whole.buffers()[: kind.num_buffers]
+        return pa.Array.from_buffers(kind, len(whole), buffers, children=children)
     if not pat.is_floating(kind):
         return map_child_arrays(values, kind, lambda child, _: with_canonical_floats(child))
     numbers = values.to_numpy(zero_copy_only=False).copy()

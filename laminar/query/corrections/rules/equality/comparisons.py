@@ -21,6 +21,12 @@ from laminar.query.corrections.rules.equality.canonical import (
 _CHOICES: Final = ("nullif", "greatest", "least")
 """Functions that compare their arguments to choose a result."""
 _LOOKUPS: Final = ("ACCESS", "map_extract", "element_at")
+_ITEM_COMPARISONS: Final = tuple(
+    f"{prefix}_{name}"
+    for prefix in ("array", "list")
+    for name in ("sort", "distinct", "min", "max")
+)
+"""Functions that compare the items of one list with each other."""
 _NAN_FREE_OPERATORS: Final = (
     *("COLUMN", "NUMBER", "SUBQUERY", "UNION", "CASE"),
     *("+", "-", "*", "avg", "sum"),
@@ -43,6 +49,8 @@ def correct_comparison(node: Expr, catalog: Catalog) -> Expr:
     """
     if node.op in ex.SEARCHES or ex.value_and_list(node):
         return _correct_search(node, catalog)
+    if node.op in _ITEM_COMPARISONS and has_floats(catalog.type_of(node.args[0])):
+        return node.with_args([canonical(node.args[0], catalog), *node.args[1:]])
     if node.op in _LOOKUPS and pat.is_map(kind := catalog.type_of(node.args[0])):
         return _correct_search(node, catalog) if has_floats(kind.key_type) else node
     is_choice = node.op in _CHOICES and len(node.args) > 1
