@@ -74,9 +74,9 @@ def read_result(folder: Path, cleanup: ExitStack) -> pa.RecordBatchReader:
 
     pid = os.getpid()
 
-    def open_file(path: str) -> pa.NativeFile:
+    def open_file(path: str) -> pa.OSFile:
         try:
-            return pa.memory_map(path)  # a copy would fault in as much memory again
+            return pa.OSFile(path, "rb")
         except FileNotFoundError:
             if os.getpid() == pid:
                 raise
