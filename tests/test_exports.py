@@ -1,5 +1,6 @@
 """The public surface: complete, documented, typed, and cheap to import."""
 
+import gc
 import importlib
 import inspect
 import re
@@ -10,6 +11,7 @@ import pytest
 
 import laminar
 from laminar import errors
+from laminar.support.lazy_exports import Importing
 
 HEAVY = (
     "aiohttp",
@@ -80,3 +82,18 @@ def test_importing_loads_no_heavy_dependency(statement):
         [sys.executable, "-c", program], capture_output=True, text=True, check=True
     )
     assert done.stdout.strip() == "[]"
+
+
+def test_overlapping_imports_leave_the_collector_enabled(monkeypatch):
+    first = Importing()
+    first.__enter__()
+
+    def first_ends_meanwhile():
+        first.__exit__()
+        return False
+
+    with monkeypatch.context() as patch:
+        patch.setattr(gc, "isenabled", first_ends_meanwhile)
+        with Importing():
+            pass
+    assert gc.isenabled()

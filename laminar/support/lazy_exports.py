@@ -44,7 +44,8 @@ class Importing:
 
     def __enter__(self) -> None:
         self._was_enabled = gc.isenabled()
-        gc.disable()
+        if self._was_enabled:  # otherwise another thread's block may have ended meanwhile
+            gc.disable()
 
     def __exit__(self, *_: object) -> None:
         if self._was_enabled:
