@@ -19,6 +19,7 @@ from deltalake import write_deltalake
 from pyiceberg.catalog.sql import SqlCatalog
 
 from laminar.errors import QueryError
+from laminar.query import int256
 from laminar.query.corrections.binding import macros
 from laminar.query.engine_errors import engine_errors
 from tests.query.generated.binder import engine_with
@@ -65,6 +66,7 @@ WITHOUT_COLUMNS = {
     *("current_date", "current_time", "current_timestamp", "now", "today", "pi", "version"),
     *("random", "rand", "uuid", "input_file_name", "file_row_index"),
     *("arrow_field", "arrow_metadata", "arrow_typeof", "union_extract", "union_tag"),
+    *(int256.TO_INT256, int256.TO_DOUBLE, int256.LOW_FIELD),  # internal to sliding sums
 }
 """Functions whose results do not follow from the values of a column that Parquet can store."""
 COMPARISONS = {"=": operator.eq, "<>": operator.ne, "<=": operator.le, ">=": operator.ge}
