@@ -20,6 +20,14 @@ from laminar.partition.gather import Positions, decoded, gather, ranges, valid_r
 Flags: TypeAlias = npt.NDArray[np.bool_]
 
 
+def canonical_floats(values: Any) -> Any:
+    """A float array with one bit pattern for zero and one for NaN."""
+    numbers = values.to_numpy(zero_copy_only=False).copy()
+    numbers[numbers == 0] = 0
+    numbers[np.isnan(numbers)] = np.nan
+    return pa.array(numbers, mask=~valid_rows(values) if values.null_count else None)
+
+
 def equal_values(one: pa.Array[Any], other: pa.Array[Any]) -> Flags:
     """Compare ``one`` and ``other`` element-wise: ``bool[n]``."""
     one, other = _plain(one), _plain(other)

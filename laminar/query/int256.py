@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from laminar.partition.gather import buffer_of, valid_rows
+from laminar.partition.gather import bitmap_of, buffer_of, valid_rows
 
 INT256: Final = "Decimal256(76, 0)"
 TO_INT256: Final = "laminar_to_int256"
@@ -76,7 +76,5 @@ def _values(array: Any, dtype: type, width: int) -> npt.NDArray[Any]:
 
 
 def _with_nulls_of(model: Any, kind: pa.DataType, values: npt.NDArray[Any]) -> Any:
-    bitmap = None
-    if model.null_count:
-        bitmap = buffer_of(np.packbits(valid_rows(model), bitorder="little"))
+    bitmap = bitmap_of(valid_rows(model)) if model.null_count else None
     return pa.Array.from_buffers(kind, len(model), [bitmap, buffer_of(values.ravel())])

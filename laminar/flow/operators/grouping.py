@@ -17,8 +17,8 @@ import pyarrow.types as pat
 from laminar.arrow.codec import single_batch, size_of
 from laminar.arrow.row_sizes import bounded_slices, bounded_spans, bytes_bound, sizes_at
 from laminar.arrow.unifying import concat
-from laminar.partition.equality import equal_values
-from laminar.partition.gather import array_of, gather, gather_rows, ranges, valid_rows
+from laminar.partition.equality import canonical_floats, equal_values
+from laminar.partition.gather import array_of, gather, gather_rows, ranges
 from laminar.partition.hashing import check_key_type, hash_array
 from laminar.partition.partitioner import column_index
 from laminar.state.keyed_state import kept_type, kept_values
@@ -192,11 +192,7 @@ def canonical_keys(batch: pa.RecordBatch, by: Sequence[str]) -> pa.RecordBatch:
     for name in by:
         values = column(batch, name)
         if pat.is_floating(kept_type(values.type)):
-            values = kept_values(values)
-            numbers = values.to_numpy(zero_copy_only=False).copy()
-            numbers[numbers == 0] = 0
-            numbers[np.isnan(numbers)] = np.nan
-            batch = with_column(batch, name, pa.array(numbers, mask=~valid_rows(values)))
+            batch = with_column(batch, name, canonical_floats(kept_values(values)))
     return batch
 
 

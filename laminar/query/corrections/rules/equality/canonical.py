@@ -16,13 +16,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type, physical_children
 from laminar.io.nested import map_child_arrays
-from laminar.partition.gather import valid_rows
+from laminar.partition.equality import canonical_floats
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -85,10 +84,7 @@ def with_canonical_floats(values: Any) -> Any:
         return pa.Array.from_buffers(kind, len(whole), buffers, children=children)
     if not pat.is_floating(kind):
         return map_child_arrays(values, kind, lambda child, _: with_canonical_floats(child))
-    numbers = values.to_numpy(zero_copy_only=False).copy()
-    numbers[numbers == 0] = 0
-    numbers[np.isnan(numbers)] = np.nan
-    return pa.array(numbers, mask=~valid_rows(values) if values.null_count else None)
+    return canonical_floats(values)
 
 
 def length_in_nanoseconds(value: Expr, catalog: Catalog) -> Expr:
