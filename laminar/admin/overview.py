@@ -118,7 +118,7 @@ class StepView:
     rows_per_s: float | None
     busy: float | None
     blocked: float | None
-    """These two are the highest fraction of any worker's time."""
+    """``busy`` and ``blocked`` are the highest fraction of any worker's time."""
     watermark: str | None
     lag_s: float | None
 

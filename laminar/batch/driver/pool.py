@@ -129,7 +129,9 @@ class Pool:
                 await self._stop_attempts()
             if request.wants_totals or place is not None:
                 with anyio.move_on_after(LAST_REPORTS_MAX_S):
-                    await self._wait_until(lambda: all(each.job != job.number for each in members))
+                    await self._wait_until(
+                        lambda: all(member.job != job.number for member in members)
+                    )
 
     async def _replenish(self) -> None:
         await self._members.replenish(self.workers if self._needs_all_workers else 1)

@@ -183,7 +183,9 @@ class TaskBuilder:
 
     def _broadcast_bytes(self) -> int:
         """Estimate the memory for the hash tables of the current variant's broadcasts."""
-        outputs = chain.from_iterable(self.outputs[each.source.stage] for each in self._broadcasts)
+        outputs = chain.from_iterable(
+            self.outputs[fetch.source.stage] for fetch in self._broadcasts
+        )
         return int(sum(hash_table_bytes(output.rows, output.size_bytes) for output in outputs))
 
     def _held_files(self, plan: Plan, tasks: Sequence[Task]) -> frozenset[str]:

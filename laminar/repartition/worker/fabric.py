@@ -145,7 +145,9 @@ class Fabric:
         """Bytes sent as on the wire and before encoding, and seconds of backpressure by peer."""
         peers = self._sender.statistics().peers
         waited_s = {
-            self._numbers[node]: round(sum(each.blocked_s for each in link.channels.values()), 2)
+            self._numbers[node]: round(
+                sum(channel.blocked_s for channel in link.channels.values()), 2
+            )
             for node, link in peers.items()
         }
         sent = sum(link.bytes_sent for link in peers.values())
