@@ -18,9 +18,9 @@ Then the query runs on :mod:`laminar.batch`:
 - ``worker`` runs a task.
 
 Both sides use ``engine`` (DataFusion's session), ``engine_errors`` (the translation of its errors),
-``memory`` (the budget of a worker) and ``script`` (SQL text and parameters). ``statements``,
-``views`` and ``table_names`` handle the other statements of a :class:`laminar.Context`, such as
-``CREATE VIEW``.
+``encodings`` (plain types only), ``memory`` (the budget of a worker) and ``script`` (SQL text and
+parameters). ``statements``, ``views`` and ``table_names`` handle the other statements of a
+:class:`laminar.Context`, such as ``CREATE VIEW``.
 """
 
 from laminar.batch.worker.without_pandas import WITHOUT_PANDAS

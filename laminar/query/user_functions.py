@@ -22,6 +22,7 @@ from laminar.arrow.row_sizes import total_bytes
 from laminar.errors import QueryError
 from laminar.io.conversion.cast import cast
 from laminar.io.nested import paths_of
+from laminar.query.encodings import refuse_encodings
 from laminar.query.memory import WIDE_ROW_BYTES, has_fixed_size
 from laminar.query.plan.protobuf import Message
 
@@ -145,6 +146,7 @@ def share(udfs: Iterable[Any]) -> Iterator[tuple[Any, PackedFunction | None]]:
             continue
         name, function, *schemas, volatility = definition
         inputs, result, *states = (pa.ipc.read_schema(pa.py_buffer(schema)) for schema in schemas)
+        refuse_encodings(result.types[0], f"the function {name}")
         if isinstance(udf, ScalarUDF):
             packed = PackedFunction(uuid.uuid4().hex, name, pickled(function), schemas[1])
             shared = function_for(packed)

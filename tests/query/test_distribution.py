@@ -73,18 +73,11 @@ def test_a_plan_that_serialization_would_change_runs_in_one_task(text, reason, t
     assert reason in note
 
 
-@pytest.mark.parametrize(
-    ("key", "reason"),
-    [
-        ("arrow_cast(s, 'Dictionary(Int32, Utf8)')", "of a dictionary type"),
-        ("[(k || ' days')::interval]", "a key of type list"),
-    ],
-)
-def test_key_types_that_cannot_be_shuffled_run_in_one_task(key, reason, tables):
-    text = f"select count(*) from uniform group by {key}"
+def test_a_key_type_that_cannot_be_shuffled_runs_in_one_task(tables):
+    text = "select count(*) from uniform group by [(k || ' days')::interval]"
     outcome = run(text, tables)
     assert_same(outcome.table, datafusion_alone(text, tables), ordered=False)
-    assert reason in outcome.notes[0]
+    assert "a key of type list" in outcome.notes[0]
 
 
 def test_an_operator_outside_the_allow_list_is_not_decoded():

@@ -12,7 +12,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from datafusion import udf
 
+import laminar
 from laminar.errors import QueryError
 from laminar.query.corrections.rules.equality.canonical import with_canonical_floats
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
@@ -204,16 +206,44 @@ def test_a_negative_nan_is_the_greatest_item_of_a_list(table):
     assert rows_of(run(text, table(v=[[1.5, -math.nan]]), workers=1).table) == [(1.5, True)]
 
 
-@pytest.mark.parametrize("layout", ["sparse", "dense", "runs"])
-def test_floats_in_unions_and_runs_become_canonical(layout):
+@pytest.mark.parametrize("layout", ["sparse", "dense"])
+def test_floats_in_unions_become_canonical(layout):
     floats, codes = pa.array([9.0, -0.0, -math.nan, None]), pa.array([0] * 4, pa.int8())
     values = {
         "sparse": pa.UnionArray.from_sparse(codes, [floats]),
         "dense": pa.UnionArray.from_dense(codes, pa.array(range(4), pa.int32()), [floats]),
-        "runs": pa.RunEndEncodedArray.from_arrays([1, 2, 3, 4], floats),
     }[layout]
     zero, nan, null = with_canonical_floats(values[1:]).to_pylist()
     assert (str(zero), str(nan), math.copysign(1, nan), null) == ("0.0", "nan", 1, None)
+
+
+@pytest.mark.parametrize("cast", ["arrow_cast", "arrow_try_cast"])
+@pytest.mark.parametrize(
+    ("value", "kind"),
+    [
+        ("k", "Dictionary(Int32, Int64)"),
+        ("[k]", "List(Dictionary(Int32, Float64))"),
+        ("'a'", "Dictionary(Int32, Utf8)"),
+        ("k", 'RunEndEncoded("run_ends": non-null Int32, "values": Float64)'),
+    ],
+)
+def test_a_cast_to_an_encoded_type_is_refused(cast, value, kind, table):
+    with pytest.raises(QueryError, match=f"{cast} returns .*: use "):
+        run(f"select {cast}({value}, '{kind}') from t", table(k=[2**62]), workers=1)
+
+
+def test_a_function_that_returns_a_dictionary_is_refused():
+    kind = pa.dictionary(pa.int32(), pa.int64())
+    encode = udf(pa.Array.dictionary_encode, [pa.int64()], kind, "immutable", "encoded")
+    with pytest.raises(QueryError, match=r"the function encoded returns dictionary.*: use int64"):
+        laminar.sql("select encoded(k) * 4 from t", {"t": pa.table({"k": [2**62]})}, udfs=[encode])
+
+
+def test_run_end_encoded_inputs_are_decoded():
+    runs = pa.RunEndEncodedArray.from_arrays([2, 3, 4, 5], [0.0, -0.0, None, 1.5])[1:]
+    rows = pa.table({"v": runs, "s": pa.StructArray.from_arrays([runs], ["a"])})
+    text = "select count(*), count(v), count(distinct v), count(distinct s), sum(s.a) from t"
+    assert rows_of(laminar.sql(text, {"t": rows}).read_all()) == [(4, 3, 2, 3, 1.5)]
 
 
 def test_a_map_finds_its_float_keys_by_value(table):

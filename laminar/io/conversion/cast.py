@@ -78,6 +78,8 @@ def _convert(array: Any, kind: Any) -> Any:
         return array
     if isinstance(array, pa.ExtensionArray):
         return _convert(array.storage, kind)
+    if pa.types.is_run_end_encoded(array.type) and not pa.types.is_run_end_encoded(kind):
+        return _convert(pc.call_function("run_end_decode", [array]), kind)
     if pa.types.is_null(array.type):
         return pa.nulls(len(array), kind)
     if pa.types.is_dictionary(array.type) and not pa.types.is_dictionary(kind):

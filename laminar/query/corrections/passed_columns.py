@@ -19,7 +19,7 @@ from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr, quoted
 from laminar.query.corrections.algebra.relations import Project, Relation, Source, Union
 from laminar.query.corrections.rules.sizes import scanned_table
-from laminar.query.inputs.plain_parquet import without_encodings
+from laminar.query.encodings import without_encodings
 from laminar.query.inputs.tables import Table
 
 

@@ -140,6 +140,7 @@ _FIRST_RULES: Final = (limit_windows, large.distribute_large_windows, many_sums.
 _TYPE_RULES: Final = (
     overflow.check_recursion_fractions,
     _for_each_node(
+        casts.check_target,
         literals.fold_exactly,
         arithmetic.keep_hours_added_to_date,
         unsigned.truncate_integer_division,

@@ -23,7 +23,6 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 import pyarrow.types as pat
 
-from laminar.arrow.codec import has_dictionaries
 from laminar.errors import UnsupportedKeyError
 from laminar.partition.hashing import check_key_type
 from laminar.query.distribution import aggregations
@@ -92,7 +91,7 @@ def cut(
         rows = cut(subquery, schema_of, batch_rows, estimate, is_ordered=False)
         # A second row is an error, which the operator that takes the value raises.
         cut_subqueries.append(building.limit(rows, 2))
-    scalars = [_make_exchange(rows, "broadcast", schema_of(rows)) for rows in cut_subqueries]
+    scalars = [Exchange(rows, "broadcast", schema_of(rows)) for rows in cut_subqueries]
 
     def stage_schema(stage: Plan) -> pa.Schema:
         return schema_of(building.with_subqueries(stage, scalars))
@@ -106,7 +105,7 @@ def cut(
 
 def spread(plan: Plan, schema: pa.Schema) -> Exchange:
     """Build the exchange that holds the result of a shared query, in any partitions."""
-    return _make_exchange(plan, "spread", schema)
+    return Exchange(plan, "spread", schema)
 
 
 @dataclass(frozen=True, slots=True)
@@ -366,7 +365,7 @@ class _Cutter:
     # -- exchanges -------------------------------------------------------------------------------
 
     def _exchange(self, rows: Plan, distribution: Distribution) -> Exchange:
-        return _make_exchange(rows, distribution, self.schema_of(rows))
+        return Exchange(rows, distribution, self.schema_of(rows))
 
     def _hash_exchange(self, rows: Plan, keys: tuple[Expression, ...]) -> Exchange:
         exchange = self._exchange(rows, "hash")
@@ -384,19 +383,7 @@ class _Cutter:
             return [exchange.schema.field(column.position).type for column in key_columns]
         # Only DataFusion knows the type of a computed key.
         named_keys = [(f"key {index}", key) for index, key in enumerate(keys)]
-        key_schema = self.schema_of(building.project(exchange, named_keys))
-        _check_exchangeable(key_schema)
-        return key_schema.types
-
-
-def _make_exchange(rows: Plan, distribution: Distribution, schema: pa.Schema) -> Exchange:
-    _check_exchangeable(schema)
-    return Exchange(rows, distribution, schema)
-
-
-def _check_exchangeable(schema: pa.Schema) -> None:
-    if has_dictionaries(schema):  # an Arrow IPC file cannot replace a dictionary
-        raise NotDistributableError("an intermediate column of a dictionary type")
+        return self.schema_of(building.project(exchange, named_keys)).types
 
 
 def _has_one_partition(plan: Plan) -> bool:

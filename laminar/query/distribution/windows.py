@@ -14,7 +14,6 @@ from typing import Final, TypeAlias
 
 import pyarrow as pa
 
-from laminar.arrow.codec import has_dictionaries
 from laminar.query.distribution.cutting import comparable_prefix, is_deep
 from laminar.query.inputs.store import shared_number
 from laminar.query.plan import building, expressions, literals, properties, scans, windows
@@ -87,7 +86,7 @@ def _rank_ranges(window: Operator, rows: Plan, schema: pa.Schema) -> Operator | 
     """Build a projection with the columns of ``window``, and the offset of the range after them."""
     _, keys = windows.keys_of(window)
     order = comparable_prefix(_column_order(keys), schema)
-    if (keys and not order) or has_dictionaries(schema):
+    if keys and not order:
         return None
     inputs = expressions.identity_projection(schema.names)
     offset_position = len(inputs)

@@ -14,11 +14,11 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.io import hive
-from laminar.io.nested import is_text, leaves, map_fields
+from laminar.io.nested import is_text, leaves
 from laminar.io.read.file_facts import FileFacts
 from laminar.io.read.plan import Split
 from laminar.io.read.sources import local_path
-from laminar.io.schema import physical_schema
+from laminar.query.encodings import without_encodings
 
 _PLAIN_TYPE_TESTS: Final = (
     pat.is_boolean,
@@ -60,17 +60,6 @@ def are_plain(files: Sequence[Split], schema: pa.Schema, facts: Mapping[str, Fil
         file_schema is not None and _stores_fields(file_schema, stored_fields, folder_columns)
         for file_schema in {id(stored): stored for stored in stored_schemas}.values()
     )
-
-
-def without_encodings(schema: pa.Schema) -> pa.Schema:
-    """Replace dictionaries, run-end encoding and views with the plain types of their values."""
-
-    def decode_field(_: object, field: pa.Field[Any]) -> pa.Field[Any]:
-        if pat.is_dictionary(field.type) or pat.is_run_end_encoded(field.type):
-            return field.with_type(field.type.value_type)
-        return field
-
-    return physical_schema(map_fields(schema, decode_field), ())
 
 
 def _is_plain_type(data_type: pa.DataType) -> bool:

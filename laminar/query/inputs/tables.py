@@ -39,8 +39,9 @@ from laminar.io.read.readers import reading
 from laminar.io.read.sources import Ranges, local_path
 from laminar.io.schema import conform, selected, unpack_schema
 from laminar.query.distribution.estimation.model import ColumnEstimate
+from laminar.query.encodings import without_encodings
 from laminar.query.engine import Engine
-from laminar.query.inputs.plain_parquet import are_plain, without_encodings
+from laminar.query.inputs.plain_parquet import are_plain
 from laminar.query.inputs.store import TABLES_FOLDER, number_in_path, write_arrow
 from laminar.query.inputs.widest_rows import RowGroup, widest_row_group
 from laminar.query.memory import split_batch

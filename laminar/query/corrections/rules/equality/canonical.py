@@ -77,7 +77,7 @@ def with_canonical_floats(values: Any) -> Any:
         return values
     if isinstance(kind, pa.BaseExtensionType):
         return kind.wrap_array(with_canonical_floats(values.storage))
-    if pat.is_union(kind) or pat.is_run_end_encoded(kind):
+    if pat.is_union(kind):
         whole = pa.concat_arrays([values])  # has no offset
         children = list(map(with_canonical_floats, physical_children(whole)))
         buffers = whole.buffers()[: kind.num_buffers]

@@ -9,7 +9,7 @@ import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type
 from laminar.io.conversion.exact import is_number
-from laminar.io.nested import decoded_type, is_text
+from laminar.io.nested import is_text
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
 from laminar.query.corrections.algebra.expressions import Expr
@@ -21,9 +21,17 @@ from laminar.query.corrections.algebra.time_texts import (
 from laminar.query.corrections.faults import Fault
 from laminar.query.corrections.rules.barriers import unsimplified
 from laminar.query.corrections.rules.times.units import is_time_point
+from laminar.query.encodings import refuse_encodings
 
 _TRY_FUNCTIONS: Final = ("arrow_try_cast", "try_cast_to_type")
 CASTS: Final = ("CAST", "arrow_cast", "cast_to_type", *_TRY_FUNCTIONS)
+
+
+def check_target(node: Expr, catalog: Catalog) -> Expr:
+    """Refuse a cast to a type that the other rules would not recognize."""
+    if node.op in CASTS and node.op != "CAST":  # SQL's own types have no encodings
+        refuse_encodings(catalog.type_of(node), node.op)
+    return node
 
 
 def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
@@ -40,8 +48,7 @@ def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
     """
     if node.op not in (*CASTS, "ATTIMEZONE") or node.is_constant:
         return node
-    source = catalog.type_of(node.args[0])
-    target = decoded_type(catalog.type_of(node))
+    source, target = catalog.type_of(node.args[0]), catalog.type_of(node)
     if source == target or pat.is_nested(target) or pat.is_null(source):
         return node
 
@@ -51,10 +58,6 @@ def hide_unsafe_cast(node: Expr, catalog: Catalog) -> Expr:
         return node
     else:
         catalog.faults.add(Fault.CAST_ORDER)
-
-    if pat.is_dictionary(catalog.type_of(node)):
-        # A barrier around the cast would decode the dictionary, so the operand gets it.
-        return node.with_args([unsimplified(node.args[0]), *node.args[1:]])
     return unsimplified(node)
 
 

@@ -127,7 +127,7 @@ def _is_total(call: Call, catalog: Catalog) -> bool:
     if call.name in catalog.user_functions or not is_statistic:
         return False
     for key_type in map(catalog.type_of, call.partition):
-        if pat.is_nested(key_type) or pat.is_dictionary(key_type):
+        if pat.is_nested(key_type):
             return False
     if not call.frame:
         return not call.order
