@@ -201,6 +201,13 @@ def test_the_least_and_the_distinct_items_are_found_by_value(item, least, groupi
     assert rows_of(run(text, inputs, workers=2).table) == [(least, least, 3)]
 
 
+def test_structs_of_floats_and_scanned_text_are_compared(table):
+    inputs = table(x=[1.5, -math.nan, 0.5], s=["a", "b", "c"])
+    text = """select max(v)['c1'], array_sort(array_agg(v))[1]['c1'], count(distinct v)
+        from (select struct(x, s) v from t)"""
+    assert rows_of(run(text, inputs, workers=2).table) == [("b", "c", 3)]
+
+
 def test_a_negative_nan_is_the_greatest_item_of_a_list(table):
     text = "select array_min(v), isnan(array_max(v)) from t"
     assert rows_of(run(text, table(v=[[1.5, -math.nan]]), workers=1).table) == [(1.5, True)]

@@ -20,7 +20,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type, physical_children
-from laminar.io.nested import map_child_arrays
+from laminar.io.nested import is_text, map_child_arrays
 from laminar.partition.equality import canonical_floats
 from laminar.query.corrections.algebra import expressions as ex
 from laminar.query.corrections.algebra.catalog import Catalog
@@ -61,8 +61,22 @@ def canonical(value: Expr, catalog: Catalog) -> Expr:
         return value.args[1] if value.op == _MEASURED else _interval_length(value)
     if has_floats(data_type):
         catalog.faults.add(Fault.FLOATS)
-        return ex.call(catalog.function_for(with_canonical_floats, data_type), value)
+        function = catalog.function_for(with_canonical_floats, data_type)
+        return ex.call(function, _with_declared_text(value, catalog))
     return value
+
+
+def _with_declared_text(value: Expr, catalog: Catalog) -> Expr:
+    """Cast the text in a nested value to the type that the catalog reports.
+
+    A scan may give another text type, which DataFusion does not coerce within a function's struct.
+    """
+    data_type = catalog.type_of(value)
+    if not any_type(data_type, is_text):
+        return value
+    converted = ex.cast(value, catalog.type_name(data_type))
+    # The name of a type cannot express an extension type, or the metadata of a field.
+    return converted if catalog.type_or_null(converted) == data_type else value
 
 
 def has_floats(data_type: pa.DataType) -> bool:
