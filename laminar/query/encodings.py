@@ -6,29 +6,47 @@ encoded integer would overflow unnoticed, and an encoded float would be compared
 
 from __future__ import annotations
 
+from typing import Any
+
 import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type
 from laminar.errors import QueryError
-from laminar.io.nested import Field, map_fields
+from laminar.io.nested import Field, map_children
 from laminar.io.schema import physical_schema
 
 
 def without_encodings(schema: pa.Schema) -> pa.Schema:
     """Replace dictionaries, run-end encoding and views with the plain types of their values."""
+    return physical_schema(pa.schema(map(_decoded_field, schema)), ())
 
-    def decode_field(_: object, field: Field) -> Field:
-        return field.with_type(field.type.value_type) if _is_encoded(field.type) else field
 
-    return physical_schema(map_fields(schema, decode_field), ())
+def has_encodings(kind: pa.DataType) -> bool:
+    """Whether ``kind`` has a dictionary or run-end encoding at any depth."""
+    return any_type(kind, _is_encoded)
+
+
+def plain_type(kind: Any) -> Any:
+    """``kind`` without encodings, and without extension types that have one. Unions keep theirs."""
+    if not has_encodings(kind):
+        return kind
+    if isinstance(kind, pa.BaseExtensionType):
+        return plain_type(kind.storage_type)
+    if _is_encoded(kind):
+        return plain_type(kind.value_type)
+    return map_children(kind, lambda _, child: _decoded_field(child))
 
 
 def refuse_encodings(kind: pa.DataType, origin: str) -> None:
     """Raise :class:`~laminar.errors.QueryError` if ``kind`` has an encoding at any depth."""
-    if any_type(kind, _is_encoded):
-        [plain] = without_encodings(pa.schema({"": kind})).types
+    if has_encodings(kind):
+        plain = plain_type(kind)
         raise QueryError(f"{origin} returns {kind}, but queries have no encoded types: use {plain}")
+
+
+def _decoded_field(field: Field) -> Field:
+    return field.with_type(plain_type(field.type))
 
 
 def _is_encoded(kind: pa.DataType) -> bool:

@@ -14,6 +14,8 @@ import numpy as np
 import pyarrow as pa
 
 from laminar.errors import ConfigError
+from laminar.io.conversion.cast import cast
+from laminar.query.encodings import has_encodings, plain_type
 
 if TYPE_CHECKING:
     from laminar.batch.request.options import Parameters
@@ -125,9 +127,9 @@ def to_scalar(name: object, value: Any) -> Any:
     """Convert the parameter ``name`` to a scalar. Raises :class:`~laminar.errors.ConfigError`."""
     try:
         if isinstance(value, pa.Scalar):
-            return value
+            return _decoded(value)
         plain = _plain(value)
-        scalar = pa.scalar(plain)
+        scalar = _decoded(pa.scalar(plain))
         if _has_nanoseconds(plain):  # only then, because they cannot hold the year 9999
             is_time = isinstance(plain, datetime)
             exact = pa.timestamp("ns", scalar.type.tz) if is_time else pa.duration("ns")
@@ -143,6 +145,16 @@ def to_scalar(name: object, value: Any) -> Any:
             "one type, or pass a pyarrow scalar"
         )
     return scalar
+
+
+def _decoded(value: pa.Scalar[Any]) -> Any:
+    """An item of a dictionary column is a dictionary itself, which must not enter a query."""
+    if not has_encodings(value.type):
+        return value
+    kind = plain_type(value.type)
+    if has_encodings(kind):
+        raise TypeError("it has a union with encoded members")
+    return cast(pa.repeat(value, 1), kind)[0]
 
 
 def _plain(value: Any) -> Any:

@@ -154,6 +154,8 @@ def share(udfs: Iterable[Any]) -> Iterator[tuple[Any, PackedFunction | None]]:
             continue
         arguments = (name, _Factory(function, pickled(function)), inputs.types, result.types[0])
         if isinstance(udf, AggregateUDF):
+            for state_type in states[0].types:
+                refuse_encodings(state_type, f"state() of the function {name}")
             yield AggregateUDF(*arguments, states[0].types, volatility), None
         else:
             yield WindowUDF(*arguments, volatility), None

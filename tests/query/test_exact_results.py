@@ -12,10 +12,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from datafusion import udf
+from datafusion import Accumulator, udaf, udf
 
 import laminar
-from laminar.errors import QueryError
+from laminar.errors import InputError, QueryError
 from laminar.query.corrections.rules.equality.canonical import with_canonical_floats
 from tests.query.workers import assert_same, duckdb_alone, rows_of, run
 
@@ -251,6 +251,55 @@ def test_run_end_encoded_inputs_are_decoded():
     rows = pa.table({"v": runs, "s": pa.StructArray.from_arrays([runs], ["a"])})
     text = "select count(*), count(v), count(distinct v), count(distinct s), sum(s.a) from t"
     assert rows_of(laminar.sql(text, {"t": rows}).read_all()) == [(4, 3, 2, 3, 1.5)]
+
+
+def test_an_aggregate_with_a_dictionary_as_its_state_is_refused():
+    state = pa.dictionary(pa.int32(), pa.string())
+    longest = udaf(Longest, [pa.string()], pa.string(), [state], "immutable", "longest")
+    with pytest.raises(QueryError, match=r"state\(\) of the function longest .*: use string"):
+        laminar.sql("select longest('a')", udfs=[longest])
+
+
+class Longest(Accumulator):
+    update = merge = state = evaluate = None
+
+
+def test_encodings_within_other_types_are_decoded():
+    codes = pa.array([2**62]).dictionary_encode()
+    structs = pa.StructArray.from_arrays([codes], ["a"])
+    columns = {
+        "extension": pa.opaque(codes.type, "codes", "tests").wrap_array(codes),
+        "runs": pa.RunEndEncodedArray.from_arrays([1], codes),
+        "views": pa.RunEndEncodedArray.from_arrays([1], pa.array(["a"], pa.string_view())),
+        "structs": pa.DictionaryArray.from_arrays([0], structs),
+    }
+    result = laminar.sql("select * from t", {"t": pa.table(columns)}).read_all()
+    assert result.schema.types == [pa.int64(), pa.int64(), pa.string(), pa.struct({"a": "int64"})]
+    assert rows_of(result) == [(2**62, 2**62, "a", (2**62,))]
+
+
+def test_a_union_with_an_encoded_member_is_refused():
+    codes = pa.array([2**62]).dictionary_encode()
+    union = pa.UnionArray.from_sparse(pa.array([0], pa.int8()), [codes], ["a"])
+    with pytest.raises(InputError, match="column 'v' has a union with encoded members"):
+        laminar.sql("select union_extract(v, 'a') * 4 from t", {"t": pa.table({"v": union})})
+
+
+def test_the_tags_of_a_union_are_plain_text():
+    union = pa.UnionArray.from_sparse(
+        pa.array([1, 0], pa.int8()), [pa.array([1, 2])] * 2, ["a", "b"]
+    )
+    text = "select union_tag(v), count(*) from t group by 1 order by 1"
+    result = laminar.sql(text, {"t": pa.table({"v": union})}).read_all()
+    assert (result.schema.types[0], rows_of(result)) == (pa.string(), [("a", 1), ("b", 1)])
+
+
+def test_encoded_parameters_are_decoded(table):
+    codes = pa.array([-math.nan]).dictionary_encode()
+    runs = pa.RunEndEncodedArray.from_arrays([1], codes.dictionary)
+    params = [codes[0], runs[0], pa.ListArray.from_arrays([0, 1], codes)[0]]
+    text = "select $1 > 1.0, $2 > 1.0, $3[1] > 1.0 from t"
+    assert rows_of(run(text, table(k=[1]), workers=1, params=params).table) == [(True,) * 3]
 
 
 def test_a_map_finds_its_float_keys_by_value(table):

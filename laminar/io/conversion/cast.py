@@ -19,7 +19,7 @@ from laminar.io.nested import (
     logical_children,
     map_child_arrays,
 )
-from laminar.partition.gather import bitmap_of, valid_rows
+from laminar.partition.gather import bitmap_of, decoded, valid_rows
 
 # Queries convert every text column, and a wide table's are so short that the overhead counts.
 _CAST: Final[Any] = pc.get_function("cast")
@@ -79,7 +79,7 @@ def _convert(array: Any, kind: Any) -> Any:
     if isinstance(array, pa.ExtensionArray):
         return _convert(array.storage, kind)
     if pa.types.is_run_end_encoded(array.type) and not pa.types.is_run_end_encoded(kind):
-        return _convert(pc.call_function("run_end_decode", [array]), kind)
+        return _convert(decoded(array), kind)  # Arrow cannot decode views or dictionaries
     if pa.types.is_null(array.type):
         return pa.nulls(len(array), kind)
     if pa.types.is_dictionary(array.type) and not pa.types.is_dictionary(kind):

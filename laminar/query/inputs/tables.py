@@ -39,7 +39,7 @@ from laminar.io.read.readers import reading
 from laminar.io.read.sources import Ranges, local_path
 from laminar.io.schema import conform, selected, unpack_schema
 from laminar.query.distribution.estimation.model import ColumnEstimate
-from laminar.query.encodings import without_encodings
+from laminar.query.encodings import has_encodings, without_encodings
 from laminar.query.engine import Engine
 from laminar.query.inputs.plain_parquet import are_plain
 from laminar.query.inputs.store import TABLES_FOLDER, number_in_path, write_arrow
@@ -101,7 +101,7 @@ class Table:
 
     @classmethod
     def of(cls, name: str, spec: JobSpec, plan: Plan, facts: Sequence[FileFacts]) -> Table:
-        """Create a table. Raises :class:`~laminar.errors.InputError` if column names repeat."""
+        """Create a table. Raises :class:`~laminar.errors.InputError` for unusable columns."""
         plan = replace(plan, layout=replace(plan.layout, dictionary_columns=()))
         split_by_source = {split.source: split for split in plan.splits}
         files = tuple(split_by_source.values())
@@ -113,6 +113,12 @@ class Table:
             if times > 1:
                 raise InputError(
                     f"it has {times} columns named {column!r}: {spell('--select')} other columns"
+                )
+        for stored in table.schema:
+            if has_encodings(stored.type):
+                raise InputError(
+                    f"column {stored.name!r} has a union with encoded members: decode them, or "
+                    f"{spell('--select')} other columns"
                 )
         is_plain = spec.reading.where is None and are_plain(files, table.schema, facts_by_source)
         return replace(table, is_plain=is_plain)

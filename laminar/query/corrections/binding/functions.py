@@ -64,6 +64,9 @@ def bind_function(body: Node, scope: Scope, bind: ExpressionBinder) -> Expr:
     if name in _UNSIGNED_FUNCTIONS and name not in catalog.user_functions:
         catalog.faults.add(Fault.UNSIGNED)
         return ex.signed(value)
+    if name == "union_tag" and name not in catalog.user_functions:
+        catalog.faults.add(Fault.TEXT_TYPES)
+        return ex.cast(value, "Utf8")  # the only function that makes a dictionary
     return value
 
 
