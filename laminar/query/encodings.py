@@ -19,7 +19,8 @@ from laminar.io.schema import physical_schema
 
 def without_encodings(schema: pa.Schema) -> pa.Schema:
     """Replace dictionaries, run-end encoding and views with the plain types of their values."""
-    return physical_schema(pa.schema(map(_decoded_field, schema)), ())
+    metadata: Any = schema.metadata
+    return physical_schema(pa.schema(map(_decoded_field, schema), metadata), ())
 
 
 def has_encodings(kind: pa.DataType) -> bool:
