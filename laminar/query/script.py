@@ -147,7 +147,7 @@ def to_scalar(name: object, value: Any) -> Any:
     return scalar
 
 
-def _decoded(value: pa.Scalar[Any]) -> Any:
+def _decoded(value: Any) -> Any:
     """An item of a dictionary column is a dictionary itself, which must not enter a query."""
     if not has_encodings(value.type):
         return value
