@@ -204,6 +204,9 @@ def _reduce(name: str, function: str, values: Any, groups: Groups) -> Any:
         sums = np.zeros(len(groups.first), np.int64)
         np.add.at(sums, groups.ids, integers(values))
         return array_of(sums)
+    if pa.types.is_float64(values.type) and not values.null_count:
+        totals = np.bincount(groups.ids, values.to_numpy(), len(groups.first))
+        return array_of(totals.astype(np.float64, copy=False))  # integers if there are no rows
     total = _arrow_reduce("sum", values, groups)
     return total.cast(pa.float64()) if function == "mean" else total
 

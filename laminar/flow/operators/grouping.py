@@ -19,12 +19,14 @@ from laminar.arrow.row_sizes import bounded_slices, bounded_spans, bytes_bound, 
 from laminar.arrow.unifying import concat
 from laminar.partition.equality import canonical_floats, equal_values
 from laminar.partition.gather import array_of, gather, gather_rows, ranges
-from laminar.partition.hashing import check_key_type, hash_array
+from laminar.partition.hashing import check_key_type, hash_columns
 from laminar.partition.partitioner import column_index
 from laminar.state.keyed_state import kept_type, kept_values
 
 Ints: TypeAlias = npt.NDArray[np.int64]
 Flags: TypeAlias = npt.NDArray[np.bool_]
+_Codes: TypeAlias = tuple[Ints, int]
+"""An integer for each row, equal for equal values, and an exclusive upper bound."""
 
 EXPANDED_ROWS_MAX: Final = 1 << 18
 """Rows that :func:`expand` yields at once, unless a single range is longer."""
@@ -39,6 +41,7 @@ _SPARSITY_MAX: Final = 4
 
 _RUN_LENGTH_MIN: Final = 2
 _SAMPLE_ROWS: Final = 1024
+_ENCODED_TEXTS_MAX: Final = 32_768
 
 _SORTABLE: Final = 1 << 62
 """A code and a row number fit into one integer while their bounds multiply to at most this."""
@@ -67,23 +70,17 @@ def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
     # Integers are the cheapest to group, and often leave little for the other columns to separate.
     # The last one leads: it is the window, if there is one, and results are emitted in its order.
     columns.reverse()
-    columns.sort(key=lambda values: not is_integral(values))
-    codes, size = _codes(columns[0])
-    groups = None
-    for values in columns[1:]:
-        if not is_integral(values):
-            groups = groups or _groups(codes, size)
-            codes, size = groups.ids, len(groups.first)
-            if size == len(codes) or (2 * size > len(codes) and _is_determined(values, groups)):
-                continue
-        more, more_size = _codes(values)
-        if size * more_size > _SORTABLE // len(codes):
-            codes, size = _dense(codes, size)
-        if size * more_size > _SORTABLE // len(codes):
-            more, more_size = _dense(more, more_size)
-        codes, size, groups = codes * more_size, size * more_size, None
-        codes += more
-    return groups or _groups(codes, size)
+    parts = [_codes(values) for values in columns if is_integral(values)]
+    others = [values for values in columns if not is_integral(values)]
+    if parts:
+        groups = _groups(*_combined(parts))
+        others = [values for values in others if not _is_determined(values, groups)]
+        if not others:
+            return groups
+        parts = [(groups.ids, len(groups.first))]
+    if all(map(_is_cheap_to_encode, others)):
+        return _groups(*_combined([*parts, *map(_encode, others)]))
+    return _hashed_groups(others, *parts)
 
 
 def last_rows(batch: pa.RecordBatch, by: Sequence[str]) -> Ints:
@@ -134,31 +131,70 @@ def _sorted_groups(codes: Ints) -> Groups:
     return Groups(packed, rows.take(heads))
 
 
-def _is_determined(values: Any, groups: Groups) -> bool:
-    """Whether ``values`` are equal within each group."""
+def _hashed_groups(columns: Sequence[Any], leading: _Codes | None = None) -> Groups:
+    """Divide the groups of the ``leading`` codes by a hash of ``columns``, and then exactly."""
+    hashes = hash_columns(columns)
+    leading_size = leading[1] if leading else 1
+    bits = max(1, (_SORTABLE // len(hashes) // leading_size).bit_length() - 1)
+    codes = (hashes >> np.uint64(64 - bits)).view(np.int64)
+    if leading:
+        codes |= leading[0] << bits
+    groups = _groups(codes, leading_size << bits)
+    while len(collided := _unlike_first(columns, groups)):
+        codes = groups.ids * 2
+        codes[collided] += 1
+        groups = _groups(codes, 2 * len(groups.first))
+    return groups
+
+
+def _unlike_first(columns: Sequence[Any], groups: Groups) -> Ints:
+    """The rows whose values differ from those of the first row of their group."""
+    if len(groups.first) == len(groups.ids):
+        return groups.ids[:0]
     firsts = groups.first.take(groups.ids)
     rest = np.flatnonzero(firsts != np.arange(len(firsts)))
-    return bool(equal_values(gather(values, rest), gather(values, firsts[rest])).all())
+    firsts = firsts.take(rest)
+    equal = [equal_values(gather(values, rest), gather(values, firsts)) for values in columns]
+    rows: Ints = rest[~np.logical_and.reduce(equal)]
+    return rows
 
 
-def _codes(values: Any) -> tuple[Ints, int]:
-    """An integer for each value, equal for equal values, and an exclusive upper bound."""
-    kind = values.type
-    if is_integral(values):
-        numbers = integers(values)
-        low, high = int(numbers.min()), int(numbers.max())
-        return (numbers - low, high - low + 1) if high - low < _SORTABLE else _encode(values)
-    if pat.is_integer(kind) or pat.is_string(kind) or pat.is_large_string(kind):
-        return _encode(values)
-    codes, size = _encode(array_of(hash_array(values)))
-    while True:  # separate the values whose hashes collide
-        equal = equal_values(values, gather(values, _first_rows(codes, size).take(codes)))
-        if equal.all():
-            return codes, size
-        codes, size = _encode(array_of(codes * 2 + equal))
+def _is_determined(values: Any, groups: Groups) -> bool:
+    """Whether ``values`` are equal within each group; it is checked only if few rows repeat."""
+    return 2 * len(groups.first) > len(groups.ids) and not len(_unlike_first([values], groups))
 
 
-def _dense(codes: Ints, size: int) -> tuple[Ints, int]:
+def _is_cheap_to_encode(values: Any) -> bool:
+    """Arrow's hash table misses the cache for many distinct texts, and compares floats by bits."""
+    if not (pat.is_string(values.type) or pat.is_large_string(values.type)):
+        return bool(pat.is_integer(values.type))
+    if len(values) <= _ENCODED_TEXTS_MAX:
+        return True
+    sample = gather(values, np.arange(0, len(values), len(values) // _SAMPLE_ROWS))
+    return 10 * len(sample.unique()) < 9 * len(sample)
+
+
+def _codes(values: Any) -> _Codes:
+    """The codes of an integral column."""
+    numbers = integers(values)
+    low, high = int(numbers.min()), int(numbers.max())
+    return (numbers - low, high - low + 1) if high - low < _SORTABLE else _encode(values)
+
+
+def _combined(parts: Sequence[_Codes]) -> _Codes:
+    """The codes of several columns together; the first column is the most significant."""
+    codes, size = parts[0]
+    for more, more_size in parts[1:]:
+        if size * more_size > _SORTABLE // len(codes):
+            codes, size = _dense(codes, size)
+        is_wide = size * more_size > _SORTABLE // len(codes)
+        addend, factor = _dense(more, more_size) if is_wide else (more, more_size)
+        codes, size = codes * factor, size * factor
+        codes += addend
+    return codes, size
+
+
+def _dense(codes: Ints, size: int) -> _Codes:
     """Equivalent codes whose bound is small enough to index a table."""
     if size <= _SPARSITY_MAX * len(codes):
         return codes, size
@@ -172,7 +208,7 @@ def _is_varied(codes: Ints) -> bool:
     return 4 * distinct > len(sample)
 
 
-def _encode(values: Any) -> tuple[Ints, int]:
+def _encode(values: Any) -> _Codes:
     encoded = values.dictionary_encode(null_encoding="encode")
     return integers(encoded.indices), len(encoded.dictionary)
 

@@ -6,6 +6,7 @@ import pytest
 
 from laminar import flow
 from laminar.flow.operators import grouping
+from laminar.partition.hashing import hash_columns
 
 NAN = float("nan")
 
@@ -25,7 +26,7 @@ NAN = float("nan")
 )
 def test_equal_keys_are_one_group_even_if_hashes_collide(keys, collide, monkeypatch):
     if collide:
-        monkeypatch.setattr(grouping, "hash_array", lambda values: np.zeros(len(values), np.uint64))
+        monkeypatch.setattr(grouping, "hash_columns", lambda _: np.zeros(len(keys), np.uint64))
     batch, state = pa.record_batch({"k": keys}), flow.KeyedState(["k"])
     ids, first = grouping.group(batch, ["k"])
     assert first[ids].tolist() == [0, 1, 2, 0, 1]
@@ -53,6 +54,29 @@ def test_groups_are_those_of_a_dict_for_any_range_and_number_of_values(seed):
     ids, first = grouping.group(pa.record_batch(columns), list(columns))
     firsts = {}
     keys = zip(*columns.values(), strict=True)
+    assert first[ids].tolist() == [firsts.setdefault(key, row) for row, key in enumerate(keys)]
+    assert len(first) == len(firsts)
+
+
+@pytest.mark.parametrize("hash_bits", [12, 64])
+@pytest.mark.parametrize("by", ["t", "tu", "tn", "ntf", "uf"])
+def test_groups_of_many_texts_are_those_of_a_dict(by, hash_bits, monkeypatch):
+    def short_hash(columns):
+        return hash_columns(columns) << np.uint64(64 - hash_bits)
+
+    monkeypatch.setattr(grouping, "hash_columns", short_hash)
+    rng, rows = np.random.default_rng(hash_bits), 40_000
+    batch = pa.record_batch(
+        {
+            "t": pa.array(rng.integers(0, 30_000, rows).astype(str), mask=rng.random(rows) < 0.01),
+            "u": rng.choice(["", "a", "b"], rows),
+            "n": rng.integers(0, 3, rows),
+            "f": rng.choice([0.0, -0.0, 1.5], rows),
+        }
+    )
+    ids, first = grouping.group(batch, list(by))
+    firsts = {}
+    keys = zip(*(batch[name].to_pylist() for name in by), strict=True)
     assert first[ids].tolist() == [firsts.setdefault(key, row) for row, key in enumerate(keys)]
     assert len(first) == len(firsts)
 
