@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import PartitionerMismatchError
-from laminar.partition.gather import value_type
+from laminar.partition.gather import is_encoded, value_type
 from laminar.partition.hash_partitioner import HashPartitioner
 from laminar.partition.hashing import HASH_VERSION
 from laminar.partition.keyless_partitioners import (
@@ -205,7 +205,7 @@ def _meaning(kind: Any, path: str = "") -> Iterator[tuple[str, str, str]]:
     while True:
         if isinstance(kind, pa.BaseExtensionType):
             kind, is_extension = kind.storage_type, True
-        elif pat.is_dictionary(kind) or pat.is_run_end_encoded(kind):
+        elif is_encoded(kind):
             kind = kind.value_type
         else:
             break

@@ -118,8 +118,12 @@ def _storage(kind: Any) -> Any:
 def value_type(kind: Any) -> Any:
     """The type of the values of ``kind``, without any extension, dictionary or run-end encoding."""
     kind = _storage(kind)
-    is_encoded = pat.is_dictionary(kind) or pat.is_run_end_encoded(kind)
-    return value_type(kind.value_type) if is_encoded else kind
+    return value_type(kind.value_type) if is_encoded(kind) else kind
+
+
+def is_encoded(kind: pa.DataType) -> bool:
+    """Whether ``kind`` is a dictionary or run-end encoded type."""
+    return pat.is_dictionary(kind) or pat.is_run_end_encoded(kind)
 
 
 def filter_rows(batch: pa.RecordBatch, condition: Any) -> pa.RecordBatch:

@@ -24,7 +24,7 @@ import pyarrow as pa
 import pyarrow.types as pat
 
 from laminar.errors import ConfigError, UnsupportedKeyError
-from laminar.partition.gather import gather, list_view_ranges, ranges, unpack_bits
+from laminar.partition.gather import gather, is_encoded, list_view_ranges, ranges, unpack_bits
 from laminar.partition.row_numbers import uninitialized
 
 HASH_VERSION: Final = 1
@@ -412,6 +412,6 @@ def _inner_types(key_type: Any) -> list[pa.DataType]:
     """The types that ``key_type`` is directly made of."""
     if isinstance(key_type, pa.BaseExtensionType):
         return [key_type.storage_type]
-    if pat.is_dictionary(key_type) or pat.is_run_end_encoded(key_type):
+    if is_encoded(key_type):
         return [key_type.value_type]
     return [key_type.field(index).type for index in range(key_type.num_fields)]

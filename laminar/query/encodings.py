@@ -9,12 +9,12 @@ from __future__ import annotations
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.types as pat
 
 from laminar.arrow.nested_types import any_type
 from laminar.errors import QueryError
 from laminar.io.nested import Field, map_children
 from laminar.io.schema import physical_schema
+from laminar.partition.gather import is_encoded
 
 
 def without_encodings(schema: pa.Schema) -> pa.Schema:
@@ -25,7 +25,7 @@ def without_encodings(schema: pa.Schema) -> pa.Schema:
 
 def has_encodings(kind: pa.DataType) -> bool:
     """Whether ``kind`` has a dictionary or run-end encoding at any depth."""
-    return any_type(kind, _is_encoded)
+    return any_type(kind, is_encoded)
 
 
 def plain_type(kind: Any) -> Any:
@@ -34,7 +34,7 @@ def plain_type(kind: Any) -> Any:
         return kind
     if isinstance(kind, pa.BaseExtensionType):
         return plain_type(kind.storage_type)
-    if _is_encoded(kind):
+    if is_encoded(kind):
         return plain_type(kind.value_type)
     return map_children(kind, lambda _, child: _decoded_field(child))
 
@@ -48,7 +48,3 @@ def refuse_encodings(kind: pa.DataType, origin: str) -> None:
 
 def _decoded_field(field: Field) -> Field:
     return field.with_type(plain_type(field.type))
-
-
-def _is_encoded(kind: pa.DataType) -> bool:
-    return pat.is_dictionary(kind) or pat.is_run_end_encoded(kind)

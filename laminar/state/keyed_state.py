@@ -17,7 +17,6 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.types as pat
 
 from laminar.arrow.codec import ArrowData, single_batch
 from laminar.arrow.compaction import copied_array
@@ -26,7 +25,7 @@ from laminar.arrow.nested_types import any_type
 from laminar.arrow.pandas_index import without_undeclared_index
 from laminar.config.arguments import checks_arguments
 from laminar.errors import ConfigError, SchemaError
-from laminar.partition.gather import decoded, gather, is_view
+from laminar.partition.gather import decoded, gather, is_encoded, is_view
 from laminar.partition.hashing import check_key_type, hash_columns, vnodes_of
 from laminar.partition.partitioner import column_index, key_names
 from laminar.state.chunks import WRITE_BYTES, Delta, RestoredDelta, least_rows, read_chunks
@@ -157,7 +156,7 @@ class KeyedState:
         ordered = pa.schema([*keys, *(field for field in schema if field.name not in self.by)])
         check_carried(ordered)
         for field in ordered:
-            if any_type(field.type, _is_encoded):
+            if any_type(field.type, is_encoded):
                 raise SchemaError(
                     f"column {field.name!r} ({field.type}) has nested dictionaries or run-end "
                     "encoding, which state does not support: cast it"
@@ -419,17 +418,13 @@ def is_interchangeable(left: pa.DataType, right: pa.DataType) -> bool:
 
 def kept_type(kind: Any) -> pa.DataType:
     """The type that a column of ``kind`` has in state: that of its values."""
-    value_type: pa.DataType = kind.value_type if _is_encoded(kind) else kind
+    value_type: pa.DataType = kind.value_type if is_encoded(kind) else kind
     return value_type
 
 
 def kept_values(column: pa.Array[Any]) -> pa.Array[Any]:
     """``column`` with its :func:`kept_type`."""
-    return decoded(column) if _is_encoded(column.type) else column
-
-
-def _is_encoded(kind: pa.DataType) -> bool:
-    return pat.is_dictionary(kind) or pat.is_run_end_encoded(kind)
+    return decoded(column) if is_encoded(column.type) else column
 
 
 def _picked(array: pa.Array[Any], rows: Slots) -> pa.Array[Any]:
