@@ -61,6 +61,12 @@ def test_slices_have_their_own_rows(batch_rows, scanned):
     assert pa.Table.from_batches(found).equals(ROWS)
 
 
+def test_many_columns_are_not_handed_over():
+    fields = [(f"c{number}", pa.int64()) for number in range(handover.COLUMNS_MAX + 1)]
+    assert handover.can_hand_over(pa.schema(fields[1:]))
+    assert not handover.can_hand_over(pa.schema(fields))
+
+
 @pytest.fixture
 def written(monkeypatch):
     """The number of rows in each batch that a fetch has written to a file."""

@@ -30,6 +30,9 @@ from laminar.query.plan.literals import literal
 from laminar.query.plan.operators import Operator
 from laminar.query.plan.protobuf import Message
 
+COLUMNS_MAX: Final = 100
+"""DataFusion copies the type of ``rows`` for each column, so loading a plan is quadratic."""
+
 _TICKETS: Final = pa.schema({"ticket": pa.run_end_encoded(pa.int32(), pa.int64())})
 
 _numbers: Final = count()
@@ -38,8 +41,8 @@ _batches: Final[dict[int, pa.StructArray]] = {}
 
 
 def can_hand_over(schema: pa.Schema) -> bool:
-    """Whether there are columns, and all are flat. A function's result would lose metadata."""
-    return len(schema) > 0 and not any(
+    """Whether the columns are few and flat. A function's result would lose their metadata."""
+    return 0 < len(schema) <= COLUMNS_MAX and not any(
         field.metadata
         or pa.types.is_nested(field.type)
         or isinstance(field.type, pa.BaseExtensionType | pa.DictionaryType)
