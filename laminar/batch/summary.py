@@ -222,7 +222,7 @@ class Summary:
     bytes_shuffled: int
     """In-memory size of the shuffled rows."""
     bytes_sent: int
-    """Bytes sent between workers, including framing."""
+    """Bytes sent between workers, after compression."""
     bytes_written: int
     workers: int
     partitions: int

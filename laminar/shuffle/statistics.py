@@ -165,3 +165,5 @@ class RetainedStatistics:
     """Reads that raised ``OutputLostError``."""
     store: StoreStatistics = StoreStatistics()
     """The node's requests for stored output."""
+    served_wire_bytes: int = 0
+    """``served_bytes`` after compression."""

@@ -82,7 +82,9 @@ FULL = NodeStatistics(
     receiver=ReceiverStatistics(
         {"b": PEER, "c": CONNECTED}, {"version": 71}, 72, ReloadStatistics(73, 74, ""), 202
     ),
-    retained=RetainedStatistics(211, 212, 213, 214, 215, 216, StoreStatistics(291, 292, 293, 294)),
+    retained=RetainedStatistics(
+        211, 212, 213, 214, 215, 216, StoreStatistics(291, 292, 293, 294), 209
+    ),
     gil=GilStatistics(221, 222, 223),
     bus=BusStatistics({"b": BusPeerStatistics(1, 76, 77, 78)}, {"backpressure": 79}),
     keys=ReloadStatistics(91, 92, None),

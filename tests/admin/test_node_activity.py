@@ -9,17 +9,17 @@ from tests.admin.snapshots import EMPTY, FULL, PEER, RECEIVED
 def test_activity_summarises_peers():
     found = node_activity(FULL)
     assert [(total.name, total.value) for total in found.totals] == [
-        ("sent", 24),
-        ("before compression", 25),
-        ("received", 13),
+        ("sent", 24 + 209),  # channels and fetches
+        ("before compression", 25 + 214),
+        ("received", 13 + 215),
     ]
     assert [(worker.name, worker.state) for worker in found.workers] == [
         ("a", "this node"),
         ("b", "alive"),
         ("c", "dead"),
     ]
-    for worker in found.workers[:2]:  # all traffic is with b
-        assert [figure.value for figure in worker.figures] == [24, 25, 13, 14]
+    own, peer = ([figure.value for figure in worker.figures] for worker in found.workers[:2])
+    assert (own, peer) == ([233, 239, 228, 14], [24, 25, 13, 14])
     assert found.waited_s == {("a", "b"): 7.5}
     assert found.notes == ("1 dead: c",)
 

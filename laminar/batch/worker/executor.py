@@ -191,7 +191,8 @@ class Executor:
         self._worker = worker
         self._node = worker.node
         self._on_bug = on_bug
-        self._output_store = worker.node._retained.store
+        self._retained = worker.node._retained
+        self._output_store = self._retained.store
         # A user's function always gets the same thread, because it may keep an object that is
         # bound to its thread, such as a connection.
         self._function_thread = function_thread or ThreadPoolExecutor(1, "function")
@@ -366,10 +367,11 @@ class Executor:
     def _traffic(self) -> _Traffic:
         async def sum_links(node: Node) -> _Traffic:
             links = node.sender.statistics().peers.values()
+            retained = self._retained.statistics()
             return _Traffic(
-                bytes_sent=sum(link.bytes_sent for link in links),
-                bytes_unencoded=sum(link.bytes_unencoded for link in links),
-                store=self._output_store.client.statistics,
+                bytes_sent=retained.served_wire_bytes + sum(link.bytes_sent for link in links),
+                bytes_unencoded=retained.served_bytes + sum(link.bytes_unencoded for link in links),
+                store=retained.store,
             )
 
         return self._node.call(sum_links)

@@ -104,6 +104,7 @@ class BlockServer:
         on_drop: Callable[[str], None],
     ) -> None:
         self.served_bytes = 0
+        self.served_wire_bytes = 0
         self._on_drop = on_drop
         self._store = store
         self._acceptor = acceptor
@@ -266,6 +267,7 @@ class BlockServer:
                     frame.load(level, verifies=False)
                 size_bytes = sum([block.size_bytes for block in frame.blocks if block.stored_bytes])
                 self.served_bytes += size_bytes
+                self.served_wire_bytes += sum([block.stored_bytes for block in frame.blocks])
                 reader.sent_bytes += size_bytes
                 room_bytes -= size_bytes
                 is_last = bool(frame.lost) or room_bytes < 0 or not pieces

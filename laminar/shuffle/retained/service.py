@@ -365,6 +365,7 @@ class RetainedOutputs:
             self.fetcher.fetched_bytes,
             self.fetcher.failed_reads,
             self.store.client.statistics,
+            self._server.served_wire_bytes,
         )
 
 

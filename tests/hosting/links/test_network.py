@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from laminar import flow, map_partitions, run_shuffle
+from laminar import flow, map_partitions, run_shuffle, sql
 from laminar.cli.main import main
 from laminar.config import ShuffleConfig
 from laminar.errors import ConfigError
@@ -81,6 +81,25 @@ def test_wire_compression_shrinks_what_workers_send(source, tmp_path):
     )
     assert plain.rows == compressed.rows == ROWS
     assert 0 < compressed.bytes_sent < 0.8 * plain.bytes_sent
+
+
+@pytest.mark.slow
+def test_a_summary_counts_the_rows_that_workers_fetch(tmp_path):
+    rows = pa.table({"id": range(20 * ROWS), "text": ["the same text in every row"] * 20 * ROWS})
+    pq.write_table(rows, tmp_path / "in.parquet", row_group_size=ROWS, use_dictionary=False)
+    query = "select *, row_number() over (partition by id % 1000 order by id) n from t"
+    plain, compressed = (
+        sql(
+            query,
+            {"t": tmp_path / "in.parquet"},
+            out=tmp_path / codec,
+            workers=2,
+            wire_compression=codec,
+        )
+        for codec in ("none", "zstd")
+    )
+    assert rows.nbytes / 20 < plain.bytes_sent == plain.bytes_unencoded
+    assert 0 < compressed.bytes_sent < compressed.bytes_unencoded / 2
 
 
 @pytest.mark.slow
