@@ -1,4 +1,4 @@
-"""Bucketed output: Laminar against Spark's ``bucketBy``, and the hashes against the default."""
+"""Bucketed output: Laminar against Spark's ``bucketBy``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache, partial
 from pathlib import Path
-from typing import Any
 
 import duckdb
 import pyarrow.parquet as pq
@@ -19,51 +18,39 @@ from benchmarks.process import Child, ChildError, laminar_command, run_command
 from benchmarks.settings import Settings
 from laminar import HashPartitioner
 
-KEY, TEXT_KEY = "l_orderkey", "l_comment"
+KEY = "l_orderkey"
 BUCKETS = 16
 WORKERS = 2
 SCALE, SCALE_QUICK = 1.0, 0.01
 TIMEOUT_SECONDS = 400.0
-SPARK = "Spark bucketBy"
+OURS, SPARK = "--hash spark", "Spark bucketBy"
 
 
 def contests(settings: Settings) -> Iterator[Contest]:
-    """One contest against Spark, and one of the hashes on text, where they differ most."""
+    """One contest against Spark."""
     scale = SCALE_QUICK if settings.quick else SCALE
     source = data.lineitem(settings.cache, scale)
-
-    def laminar(name: str, key: str) -> Contestant:
-        trial = partial(_our_trial, source, key, name, settings)
-        return Contestant.from_trial(f"--hash {name}", trial, ours=name != "laminar")
-
+    ours = Contestant.from_trial(OURS, partial(_our_trial, source, settings), ours=True)
     yield Contest(
         title=f"Bucketed table: lineitem SF {scale:g} by {KEY} into {BUCKETS}",
         unit="seconds",
         higher_is_better=False,
-        groups=[[laminar("spark", KEY), Contestant(SPARK, partial(_spark, source, settings))]],
-        targets={("--hash spark", SPARK): 5.0},
+        groups=[[ours, Contestant(SPARK, partial(_spark, source, settings))]],
+        targets={(OURS, SPARK): 5.0},
         remark=(
             "Laminar is timed as a whole process. Spark runs in one warm session, without its "
             "start-up, and repartitions first, so both write one unsorted snappy file per bucket. "
             "Every trial checks a checksum of all rows and the bucket of each row."
         ),
     )
-    default, *others = (laminar(name, TEXT_KEY) for name in ("laminar", "spark", "iceberg"))
-    yield Contest(
-        title=f"Bucket hashes: lineitem SF {scale:g} by {TEXT_KEY} into {BUCKETS}",
-        unit="seconds",
-        higher_is_better=False,
-        groups=[[*others, default]],
-        targets={(other.name, default.name): 0.91 for other in others},
-    )
 
 
-def _our_trial(source: Path, key: str, name: str, settings: Settings) -> Sample:
+def _our_trial(source: Path, settings: Settings) -> Sample:
     output = _fresh(settings)
-    command = [*laminar_command(), "shuffle", str(source), f"--by={key}", f"--out={output}"]
-    command += [f"--hash={name}", f"--partitions={BUCKETS}", f"--workers={WORKERS}", "--quiet"]
+    command = [*laminar_command(), "shuffle", str(source), f"--by={KEY}", f"--out={output}"]
+    command += ["--hash=spark", f"--partitions={BUCKETS}", f"--workers={WORKERS}", "--quiet"]
     seconds = run_command(command, timeout_seconds=TIMEOUT_SECONDS).seconds
-    _check(source, output, key, name)
+    _check(source, output)
     return Sample(seconds)
 
 
@@ -83,7 +70,7 @@ def _spark(source: Path, settings: Settings) -> Iterator[Trial]:
         output = _fresh(settings)
         child.send(output=str(output))
         seconds = child.expect(TIMEOUT_SECONDS)["seconds"]
-        _check(source, output, KEY, "spark")
+        _check(source, output)
         return Sample(seconds)
 
     try:
@@ -108,12 +95,12 @@ def _checksum(folder: Path) -> object:
 _source_checksum = cache(_checksum)
 
 
-def _check(source: Path, output: Path, key: str, name: Any) -> None:
+def _check(source: Path, output: Path) -> None:
     if _checksum(output) != _source_checksum(source):
         raise ChildError(f"{output} does not have the rows of {source}")
-    partitioner = HashPartitioner([key], ["all"], BUCKETS, hash=name)
+    partitioner = HashPartitioner([KEY], ["all"], BUCKETS, hash="spark")
     for path in output.glob("*.parquet"):
-        bucket = int(path.name.partition("_" if name == "spark" else "-")[2][:5])
-        for batch in pq.read_table(path, columns=[key]).to_batches():
+        bucket = int(path.name.partition("_")[2][:5])
+        for batch in pq.read_table(path, columns=[KEY]).to_batches():
             if (partitioner.vnodes(batch) != bucket).any():
                 raise ChildError(f"{path} has rows of other buckets")

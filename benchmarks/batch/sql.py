@@ -150,14 +150,11 @@ def check_results(
             raise ChildError(f"the result of query {number} differs from DuckDB's")
 
 
-def expected_rows(
-    text: str, tables: dict[str, str], cached: Path, null_order: str = "nulls_last"
-) -> Any:
+def expected_rows(text: str, tables: dict[str, str], cached: Path) -> Any:
     if not cached.exists():
         # DuckDB's default limit is most of the machine's memory, and it can exceed its limit.
         spill = f"{cached}.spill"
         with duckdb.connect(config={"memory_limit": "12GB", "temp_directory": spill}) as connection:
-            connection.execute("set default_null_order = ?", [null_order])
             for name, folder in tables.items():
                 connection.read_parquet(f"{folder}/*.parquet").create_view(name)
             cached.write_bytes(pickle.dumps(connection.sql(text).fetchall()))

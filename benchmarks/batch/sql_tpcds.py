@@ -24,20 +24,16 @@ from tests import tpc
 
 SLOW_FACTOR = 5
 SLOW = f"queries above {SLOW_FACTOR} times DuckDB's CPU plus 1 s"
-UNFINISHED_BY_SAIL = 72
-SAIL_NULL_ORDER = "nulls_first_on_asc_last_on_desc"
 SORT_KEYS_WITH_TIES = {18: 4, 65: 2, 71: 3}
 """These queries may have ties at their limit, so only this many leading columns are compared."""
 APPROXIMATE_COLUMNS = {49: (3, 4), 78: (3,)}
 """Engines round a quotient differently, or rank by one, so these columns are not compared."""
 TOLERANCE = 1e-4
-"""Laminar and Sail cut some quotients of decimals after four digits."""
+"""Laminar cuts some quotients of decimals after four digits."""
 
-METHOD = f"""\
+METHOD = """\
 The value is the CPU time of all processes, summed over the queries. The engines are set up as for
-[TPC-H](#sql), and the tables come from `tpcgen-cli`. Sail does not finish query
-{UNFINISHED_BY_SAIL}, so its contest omits that query. Sail also sorts nulls first, so DuckDB
-computes the expected rows for Sail with that order.
+[TPC-H](#sql), and the tables come from `tpcgen-cli`.
 Results are compared with DuckDB's after a sort by their text columns, apart from the columns of
 five queries that depend on the order of ties or on the rounding of a quotient."""
 
@@ -53,12 +49,6 @@ def contests(settings: Settings) -> Iterator[Contest]:
         ceilings={SLOW: 0},
     )
     yield contest(
-        title=f"TPC-DS SF {large:g} without query {UNFINISHED_BY_SAIL}",
-        groups=[Suite(settings, large, UNFINISHED_BY_SAIL).contestants("Sail", OURS)],
-        targets={(OURS, "Sail"): 1 / 0.7},
-        repeats=1,
-    )
-    yield contest(
         title=f"TPC-DS SF {small:g}: short queries",
         groups=[Suite(settings, small).contestants("DuckDB", OURS)],
     )
@@ -70,7 +60,6 @@ class Suite:
 
     settings: Settings
     scale: float
-    omitted: int | None = None
     inside: Sequence[str] = ()
     limits: dict[int, float] = field(default_factory=dict)
     """The CPU seconds above which each query counts as slow."""
@@ -99,10 +88,7 @@ class Suite:
         name = f"tpcds-sf{self.scale:g}"
         folder = data.generated(settings.cache / name, partial(tpc.generate, "tpcds", self.scale))
         tables = {table.name: str(table.resolve()) for table in folder.iterdir()}
-        queries = {
-            number: text for number, text in tpc.queries("tpcds").items() if number != self.omitted
-        }
-        null_order = SAIL_NULL_ORDER if engine == "Sail" else "nulls_last"
+        queries = tpc.queries("tpcds")
         settings.scratch.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=settings.scratch) as scratch:
             Path(scratch, QUERIES_FILE).write_text(json.dumps(list(queries.values())))
@@ -117,8 +103,8 @@ class Suite:
                 if "error" in reports[number]:
                     raise ChildError(f"query {number}: {reports[number]['error']}")
                 found = pickle.loads(Path(scratch, f"{position}.pickle").read_bytes())
-                answer = settings.cache / f"{name}-answer-{number}-{null_order}.pickle"
-                expected = expected_rows(text, tables, answer, null_order)
+                answer = settings.cache / f"{name}-answer-{number}.pickle"
+                expected = expected_rows(text, tables, answer)
                 if not same_rows(
                     _comparable(number, found), _comparable(number, expected), TOLERANCE
                 ):
