@@ -78,9 +78,15 @@ def group(batch: pa.RecordBatch, by: Sequence[str]) -> Groups:
         if not others:
             return groups
         parts = [(groups.ids, len(groups.first))]
-    if all(map(_is_cheap_to_encode, others)):
-        return _groups(*_combined([*parts, *map(_encode, others)]))
-    return _hashed_groups(others, *parts)
+    hashed = []
+    for values in others:
+        if _is_cheap_to_encode(values):
+            parts.append(_encode(values))
+        else:
+            hashed.append(values)
+    if not hashed:
+        return _groups(*_combined(parts))
+    return _hashed_groups(hashed, _dense(*_combined(parts)) if parts else None)
 
 
 def last_rows(batch: pa.RecordBatch, by: Sequence[str]) -> Ints:
@@ -131,7 +137,7 @@ def _sorted_groups(codes: Ints) -> Groups:
     return Groups(packed, rows.take(heads))
 
 
-def _hashed_groups(columns: Sequence[Any], leading: _Codes | None = None) -> Groups:
+def _hashed_groups(columns: Sequence[Any], leading: _Codes | None) -> Groups:
     """Divide the groups of the ``leading`` codes by a hash of ``columns``, and then exactly."""
     hashes = hash_columns(columns)
     leading_size = leading[1] if leading else 1
@@ -170,7 +176,9 @@ def _is_cheap_to_encode(values: Any) -> bool:
         return bool(pat.is_integer(values.type))
     if len(values) <= _ENCODED_TEXTS_MAX:
         return True
-    sample = gather(values, np.arange(0, len(values), len(values) // _SAMPLE_ROWS))
+    # A regular stride would miss the repeats of sorted or periodic keys.
+    rows = np.random.default_rng(0).choice(len(values), _SAMPLE_ROWS, replace=False)
+    sample = gather(values, rows)
     return 10 * len(sample.unique()) < 9 * len(sample)
 
 

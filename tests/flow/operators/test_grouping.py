@@ -81,6 +81,20 @@ def test_groups_of_many_texts_are_those_of_a_dict(by, hash_bits, monkeypatch):
     assert len(first) == len(firsts)
 
 
+@pytest.mark.parametrize("numbers", [np.arange(1 << 16) // 64, np.arange(1 << 16) % 1025])
+def test_repetitive_text_is_not_hashed(numbers, monkeypatch):
+    hashed = []
+
+    def recorded_hash(columns):
+        hashed.extend(values.type for values in columns)
+        return hash_columns(columns)
+
+    monkeypatch.setattr(grouping, "hash_columns", recorded_hash)
+    batch = pa.record_batch({"text": numbers.astype(str), "flag": numbers % 2 == 0})
+    assert len(grouping.group(batch, ["text", "flag"]).first) == len(set(numbers))
+    assert hashed == [pa.bool_()]
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_last_rows_are_those_that_a_dictionary_keeps(seed):
     rng = np.random.default_rng(seed)
