@@ -30,11 +30,10 @@ def node_activity(node: NodeStatistics) -> Activity:
         for peer, session in node.receiver.peers.items()
     }
     # Fetches are not counted by peer, so they show only in the node's totals.
-    sent[node.node] = sent.get(node.node, 0) + node.retained.served_wire_bytes
-    unencoded[node.node] = unencoded.get(node.node, 0) + node.retained.served_bytes
-    received[node.node] = received.get(node.node, 0) + node.retained.fetched_bytes
-    for bytes_by_peer in (sent, unencoded, received, unconsumed):
-        bytes_by_peer[node.node] = sum(bytes_by_peer.values())
+    sent[node.node] = sum(sent.values()) + node.retained.served_wire_bytes
+    unencoded[node.node] = sum(unencoded.values()) + node.retained.served_bytes
+    received[node.node] = sum(received.values()) + node.retained.fetched_bytes
+    unconsumed[node.node] = sum(unconsumed.values())
     return Activity(
         headline=Headline(f"node {node.node}", "running", node.uptime_s),
         totals=(
